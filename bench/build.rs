@@ -13,13 +13,13 @@ fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     let names: Vec<_> = out.iter().map(|name| name.to_string_lossy()).collect();
     let build = names.iter().rposition(|name| name == "build");
-    let profile = build.and_then(|at| names.get(at.checked_sub(1)?));
+    let profile = build.and_then(|index| names.get(index.checked_sub(1)?));
     let profile = profile.map_or("unknown", |name| name);
     println!("cargo::rustc-env=BUILD_PROFILE={profile}");
     let rustc = env::var_os("RUSTC").expect("cargo sets it");
-    let asked = Command::new(rustc).arg("--version").output();
-    let version = asked.ok().filter(|asked| asked.status.success());
-    let version = version.map(|asked| String::from_utf8_lossy(&asked.stdout).trim().to_owned());
+    let output = Command::new(rustc).arg("--version").output();
+    let version = output.ok().filter(|output| output.status.success());
+    let version = version.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
     let version = version.as_deref().unwrap_or("unknown");
     println!("cargo::rustc-env=BUILD_RUSTC={version}");
 }

@@ -142,9 +142,9 @@ mod tests {
     use consensus_core::NodeId;
 
     #[derive(Default)]
-    struct Seen(Vec<&'static str>);
+    struct VisitedNames(Vec<&'static str>);
 
-    impl Visitor for Seen {
+    impl Visitor for VisitedNames {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             self.0.push(A::NAME);
         }
@@ -168,10 +168,10 @@ mod tests {
             Coordinator::Replicated,
         ] {
             assert!(placed::<Shipped>("twophase", coordinator, 3, 0, &mut count));
-            let together = coordinator == Coordinator::Together;
+            let is_colocated = coordinator == Coordinator::Together;
             assert_eq!(
                 placed::<Shipped>("raft", coordinator, 3, 0, &mut count),
-                together
+                is_colocated
             );
         }
         assert_eq!(count.0, 4);
@@ -202,16 +202,16 @@ mod tests {
 
     #[test]
     fn each_visits_all_and_named_visits_one() {
-        let mut seen = Seen::default();
-        each(&mut seen);
-        assert_eq!(seen.0, NAMES);
+        let mut visited = VisitedNames::default();
+        each(&mut visited);
+        assert_eq!(visited.0, NAMES);
         assert_eq!(Shipped::names(), NAMES);
         assert_eq!(<registry::Shipped as registry::Registry>::names(), NAMES);
         for name in NAMES {
-            let mut seen = Seen::default();
-            assert!(Shipped::named(name, &mut seen));
-            assert_eq!(seen.0, [*name]);
+            let mut visited = VisitedNames::default();
+            assert!(Shipped::named(name, &mut visited));
+            assert_eq!(visited.0, [*name]);
         }
-        assert!(!Shipped::named("viewstamped", &mut Seen::default()));
+        assert!(!Shipped::named("viewstamped", &mut VisitedNames::default()));
     }
 }

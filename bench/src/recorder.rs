@@ -33,12 +33,12 @@ impl Window {
         self.warmup + self.measured
     }
 
-    pub(crate) fn contains(&self, moment: Duration) -> bool {
-        moment >= self.warmup && moment < self.end()
+    pub(crate) fn contains(&self, time: Duration) -> bool {
+        time >= self.warmup && time < self.end()
     }
 
-    fn clamp(&self, moment: Duration) -> Duration {
-        moment.clamp(self.warmup, self.end()) - self.warmup
+    fn clamp(&self, time: Duration) -> Duration {
+        time.clamp(self.warmup, self.end()) - self.warmup
     }
 }
 
@@ -91,7 +91,7 @@ pub struct Recorder {
     reads: Times,
     writes: Times,
     /// In an open loop, the delay caused by the clients themselves.
-    late: Times,
+    lateness: Times,
     seconds: Vec<Second>,
     counts: Counts,
     /// Operations that ended within the window, by outcome.
@@ -199,7 +199,7 @@ impl Recorder {
             service: times(),
             reads: times(),
             writes: times(),
-            late: times(),
+            lateness: times(),
             seconds: (0..seconds)
                 .map(|_| Second {
                     done: 0,
@@ -228,10 +228,10 @@ impl Recorder {
         self.in_flight_ns += remaining.as_nanos() as i128;
     }
 
-    /// Records that a client was idle at `intended`, but sent its operation `by` later.
-    pub fn late(&mut self, intended: Duration, by: Duration) {
+    /// Records that a client was idle at `intended`, but sent its operation late by `lateness`.
+    pub fn late(&mut self, intended: Duration, lateness: Duration) {
         if self.window.contains(intended) {
-            self.late.record(by);
+            self.lateness.record(lateness);
         }
     }
 
@@ -290,8 +290,8 @@ impl Recorder {
         let response = sample.ended.saturating_sub(sample.intended);
         let service = sample.ended.saturating_sub(sample.started);
         if given_up {
-            let late = self.window.timeout;
-            return (response.max(late), service.max(late));
+            let timeout = self.window.timeout;
+            return (response.max(timeout), service.max(timeout));
         }
         (response, service)
     }
@@ -306,7 +306,7 @@ impl Recorder {
         self.service.merge(&other.service);
         self.reads.merge(&other.reads);
         self.writes.merge(&other.writes);
-        self.late.merge(&other.late);
+        self.lateness.merge(&other.lateness);
         for (ours, theirs) in self.seconds.iter_mut().zip(&other.seconds) {
             ours.done += theirs.done;
             ours.times.merge(&theirs.times);
@@ -331,7 +331,7 @@ impl Recorder {
             service: self.service.latency().unwrap_or_default(),
             reads: self.reads.latency(),
             writes: self.writes.latency(),
-            late: self.late.latency(),
+            late: self.lateness.latency(),
             histogram: self.response.encode(),
             timeline: self.timeline(),
             in_flight: self.in_flight_ns as f64 / measured_ns,
@@ -340,11 +340,11 @@ impl Recorder {
     }
 
     fn timeline(&self) -> Vec<TimelinePoint> {
-        let point = |(second, at): (usize, &Second)| {
-            let Latency { p50, p99, max, .. } = at.times.latency().unwrap_or_default();
+        let point = |(second, bucket): (usize, &Second)| {
+            let Latency { p50, p99, max, .. } = bucket.times.latency().unwrap_or_default();
             TimelinePoint {
                 second: second as u32,
-                operations: at.done,
+                operations: bucket.done,
                 p50,
                 p99,
                 max,

@@ -105,24 +105,24 @@ fn ratio_of(
     confidence: f64,
     seed: u64,
 ) -> Option<Estimate> {
-    let below = middle(&mut base.to_vec())?;
-    let value = middle(&mut samples.to_vec())? / below;
-    if below == 0.0 {
+    let denominator = middle(&mut base.to_vec())?;
+    let value = middle(&mut samples.to_vec())? / denominator;
+    if denominator == 0.0 {
         return None;
     }
     let mut resample = Resample::new(seed);
     let interval = (samples.len() > 1 && base.len() > 1).then(|| {
         percentiles(
             || {
-                let (of, to) = (
+                let (numerator, to) = (
                     resample.middle(middle, samples),
                     resample.middle(middle, base),
                 );
                 // Both are infinite, such as two outages that never ended, which is no difference.
-                if of.is_infinite() && to.is_infinite() {
+                if numerator.is_infinite() && to.is_infinite() {
                     1.0
                 } else {
-                    of / to
+                    numerator / to
                 }
             },
             confidence,
@@ -133,22 +133,22 @@ fn ratio_of(
 
 struct Resample {
     rng: Pcg64,
-    drawn: Vec<f64>,
+    samples: Vec<f64>,
 }
 
 impl Resample {
     fn new(seed: u64) -> Self {
         Self {
             rng: Pcg64::new(u128::from(seed), 0),
-            drawn: Vec::new(),
+            samples: Vec::new(),
         }
     }
 
     fn middle(&mut self, middle: fn(&mut [f64]) -> Option<f64>, samples: &[f64]) -> f64 {
-        self.drawn.clear();
+        self.samples.clear();
         let picks = (0..samples.len()).map(|_| samples[self.rng.random_range(0..samples.len())]);
-        self.drawn.extend(picks);
-        middle(&mut self.drawn).expect("as many as there are samples")
+        self.samples.extend(picks);
+        middle(&mut self.samples).expect("as many as there are samples")
     }
 }
 
@@ -157,10 +157,10 @@ fn percentiles(mut draw: impl FnMut() -> f64, confidence: f64) -> (f64, f64) {
         confidence > 0.0 && confidence < 1.0,
         "confidence {confidence}"
     );
-    let mut drawn: Vec<f64> = (0..RESAMPLES).map(|_| draw()).collect();
-    drawn.sort_unstable_by(f64::total_cmp);
-    let outside = ((1.0 - confidence) / 2.0 * RESAMPLES as f64) as usize;
-    (drawn[outside], drawn[RESAMPLES - 1 - outside])
+    let mut resampled: Vec<f64> = (0..RESAMPLES).map(|_| draw()).collect();
+    resampled.sort_unstable_by(f64::total_cmp);
+    let tail_count = ((1.0 - confidence) / 2.0 * RESAMPLES as f64) as usize;
+    (resampled[tail_count], resampled[RESAMPLES - 1 - tail_count])
 }
 
 #[cfg(test)]
@@ -219,8 +219,11 @@ mod tests {
         let mut stalled = base;
         stalled[..4].fill(0.0);
         assert_eq!(ratio(&stalled, &base, 0.95, 1).unwrap().value, 1.0);
-        let means = ratio_of_means(&stalled, &base, 0.95, 1).unwrap();
-        assert!(means.value == 0.6 && means.is_below(0.95), "{means:?}");
+        let interval = ratio_of_means(&stalled, &base, 0.95, 1).unwrap();
+        assert!(
+            interval.value == 0.6 && interval.is_below(0.95),
+            "{interval:?}"
+        );
     }
 
     #[test]

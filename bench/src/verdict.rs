@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Relative tolerance for Little's law.
-const LITTLE: f64 = 0.05;
+const LITTLES_LAW_TOLERANCE: f64 = 0.05;
 /// Relative tolerance for the rate of an open loop.
 const RATE: f64 = 0.02;
 /// The fraction of its operations that an open loop may give up.
@@ -52,9 +52,11 @@ impl Evidence {
                 f64::from(clients)
             },
             rate_times_latency: measured.rate_times_latency,
-            rate: rate.map(|asked| (asked, measured.completions_ops)),
+            rate: rate.map(|target_rate| (target_rate, measured.completions_ops)),
             lost: measured.lost,
-            late: measured.late.map(|late| (late.p99, measured.latency.p99)),
+            late: measured
+                .late
+                .map(|lateness| (lateness.p99, measured.latency.p99)),
             load: None,
             check: None,
         }
@@ -109,15 +111,15 @@ pub fn overloaded(counts: &Counts) -> Option<String> {
 #[must_use]
 pub fn missed_rate(measured: &Measured, seconds: f64) -> Option<(f64, f64)> {
     // Arrivals are random, so compare with the operations that were actually scheduled.
-    let asked = measured.counts.completed() as f64 / seconds;
-    let reached = measured.completions_ops;
+    let target_rate = measured.counts.completed() as f64 / seconds;
+    let achieved_rate = measured.completions_ops;
     // Some operations are in flight at the start, and others at the end. The two numbers differ by
     // chance, rarely by more than three standard deviations. Operations queued for a free client
     // are excluded: their number keeps growing if the system cannot keep up.
-    let in_flight = asked * measured.service.mean / 1e6;
-    let by_chance = 3.0 * (2.0 * in_flight).sqrt();
-    let is_explained = (asked - reached).abs() * seconds <= by_chance;
-    (!is_explained).then_some((asked, reached))
+    let in_flight = target_rate * measured.service.mean / 1e6;
+    let noise_margin = 3.0 * (2.0 * in_flight).sqrt();
+    let is_explained = (target_rate - achieved_rate).abs() * seconds <= noise_margin;
+    (!is_explained).then_some((target_rate, achieved_rate))
 }
 
 impl Verdict {
@@ -132,8 +134,8 @@ impl Verdict {
 fn little(evidence: &Evidence) -> Option<String> {
     let (l, lw) = (evidence.in_flight, evidence.rate_times_latency);
     // `NaN` does not pass.
-    let holds = (l - lw).abs() <= LITTLE * l.max(lw);
-    (!holds).then(|| {
+    let is_within_tolerance = (l - lw).abs() <= LITTLES_LAW_TOLERANCE * l.max(lw);
+    (!is_within_tolerance).then(|| {
         format!(
             "little's law: {l:.2} operations in flight, but rate times latency is {lw:.2}; the load \
              generator did not keep up, or operations are missing from the record"
@@ -142,11 +144,11 @@ fn little(evidence: &Evidence) -> Option<String> {
 }
 
 fn rate(evidence: &Evidence) -> Option<String> {
-    let (asked, reached) = evidence.rate?;
-    let holds = (asked - reached).abs() <= RATE * asked;
-    (!holds).then(|| {
+    let (target_rate, achieved_rate) = evidence.rate?;
+    let is_within_tolerance = (target_rate - achieved_rate).abs() <= RATE * target_rate;
+    (!is_within_tolerance).then(|| {
         format!(
-            "rate: {reached:.1} operations per second of {asked:.1} requested; latency is that of \
+            "rate: {achieved_rate:.1} operations per second of {target_rate:.1} requested; latency is that of \
              an overloaded system"
         )
     })
@@ -163,11 +165,11 @@ fn lost(evidence: &Evidence) -> Option<String> {
 
 /// Detects starved clients, whose own delay makes up much of the reported latency.
 fn starved(evidence: &Evidence) -> Option<String> {
-    let (late, response) = evidence.late?;
-    let starved = late > STARVED_US && late as f64 > STARVED * response as f64;
+    let (lateness, response) = evidence.late?;
+    let starved = lateness > STARVED_US && lateness as f64 > STARVED * response as f64;
     starved.then(|| {
         format!(
-            "starved: free clients sent up to {late} µs late (p99), over half of the response's {response} µs; \
+            "starved: free clients sent up to {lateness} µs late (p99), over half of the response's {response} µs; \
              give the clients a core, or lower the rate"
         )
     })
@@ -238,8 +240,8 @@ mod tests {
 
     #[test]
     fn an_open_loop_that_misses_its_rate_is_invalid() {
-        let run = |reached| Evidence {
-            rate: Some((5_000.0, reached)),
+        let run = |achieved_rate| Evidence {
+            rate: Some((5_000.0, achieved_rate)),
             ..honest()
         };
         assert!(judge(&run(4_901.0)).valid);
@@ -261,16 +263,16 @@ mod tests {
             timeout: ms(1_000),
         };
         let mut recorder = Recorder::new(window);
-        for at in 0..10_000 {
-            let (outcome, took) = match at % 4 {
+        for index in 0..10_000 {
+            let (outcome, latency) = match index % 4 {
                 0 => (Outcome::Done, 999),
                 _ => (Outcome::Timeout, 1_000),
             };
-            recorder.issue(ms(at));
+            recorder.issue(ms(index));
             recorder.record(&Sample {
-                intended: ms(at),
-                started: ms(at),
-                ended: ms(at + took),
+                intended: ms(index),
+                started: ms(index),
+                ended: ms(index + latency),
                 kind: Kind::Write,
                 outcome,
             });
@@ -280,13 +282,13 @@ mod tests {
             overloaded(&counts).as_deref(),
             Some("overloaded: 7500 of 10000 operations were abandoned")
         );
-        let few = Counts {
+        let few_failures = Counts {
             done: 9_800,
             timeouts: 150,
             failed: 50,
             ..Counts::default()
         };
-        assert_eq!(overloaded(&few), None);
+        assert_eq!(overloaded(&few_failures), None);
     }
 
     #[test]
@@ -300,8 +302,8 @@ mod tests {
 
     #[test]
     fn a_run_whose_clients_were_starved_is_invalid() {
-        let run = |late, response| Evidence {
-            late: Some((late, response)),
+        let run = |lateness, response| Evidence {
+            late: Some((lateness, response)),
             ..honest()
         };
         assert!(
@@ -366,10 +368,10 @@ mod tests {
             failed: 7,
             ..Counts::default()
         };
-        let why = nothing_done(&counts).expect("nothing was done");
-        assert!(why.starts_with("nothing was done: 7 operations failed"));
+        let reason = nothing_done(&counts).expect("nothing was done");
+        assert!(reason.starts_with("nothing was done: 7 operations failed"));
         let mut verdict = judge(&honest());
-        verdict.refuse(why);
+        verdict.refuse(reason);
         assert!(!verdict.valid && verdict.reasons.len() == 1);
         assert_eq!(nothing_done(&Counts { done: 1, ..counts }), None);
     }

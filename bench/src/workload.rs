@@ -135,7 +135,7 @@ impl SiteKeys {
         }
         match key - key % self.sites + self.site {
             local if local < self.keys => local,
-            beyond => beyond.checked_sub(self.sites).unwrap_or(key),
+            out_of_range => out_of_range.checked_sub(self.sites).unwrap_or(key),
         }
     }
 }
@@ -247,12 +247,12 @@ impl Iterator for Schedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let moment = self.next;
+        let time = self.next;
         self.next += match &self.gap {
             Gap::Constant(gap) => *gap,
             Gap::Random(gaps) => gaps.sample(&mut self.rng),
         };
-        Some(Duration::from_secs_f64(moment))
+        Some(Duration::from_secs_f64(time))
     }
 }
 
@@ -322,48 +322,54 @@ mod tests {
 
     #[test]
     fn fields_out_of_range_are_named() {
-        let good = Workload::default();
-        for (bad, says) in [
-            (Workload { keys: 0, ..good }, "at least one key"),
-            (Workload { zipf: -1.0, ..good }, "zipf exponent -1"),
+        let valid = Workload::default();
+        for (bad, expected) in [
+            (Workload { keys: 0, ..valid }, "at least one key"),
+            (
+                Workload {
+                    zipf: -1.0,
+                    ..valid
+                },
+                "zipf exponent -1",
+            ),
             (
                 Workload {
                     read_ratio: 1.5,
-                    ..good
+                    ..valid
                 },
                 "read ratio 1.5",
             ),
             (
                 Workload {
                     payload: 15,
-                    ..good
+                    ..valid
                 },
                 "payload of 15 bytes",
             ),
         ] {
             let error = bad.client(0).unwrap_err().to_string();
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
         assert!(Schedule::new(0.0, Arrivals::Poisson, 0, 1, 0).is_err());
     }
 
     fn all_moments(arrivals: Arrivals) -> Vec<Duration> {
         let end = Duration::from_secs(10);
-        let mut moments: Vec<_> = (0..4)
+        let mut times: Vec<_> = (0..4)
             .flat_map(|worker| {
                 let schedule = Schedule::new(1_000.0, arrivals, worker, 4, 7).unwrap();
-                schedule.take_while(move |moment| *moment < end)
+                schedule.take_while(move |time| *time < end)
             })
             .collect();
-        moments.sort_unstable();
-        moments
+        times.sort_unstable();
+        times
     }
 
     #[test]
     fn constant_arrivals_of_all_workers_are_evenly_spaced() {
-        let moments = all_moments(Arrivals::Constant);
-        assert_eq!(moments.len(), 10_000);
-        for pair in moments.windows(2) {
+        let times = all_moments(Arrivals::Constant);
+        assert_eq!(times.len(), 10_000);
+        for pair in times.windows(2) {
             let gap = (pair[1] - pair[0]).as_secs_f64();
             assert!((gap - 0.001).abs() < 1e-6, "{gap}");
         }
@@ -371,13 +377,9 @@ mod tests {
 
     #[test]
     fn poisson_arrivals_keep_the_rate_and_the_variance() {
-        let moments = all_moments(Arrivals::Poisson);
-        assert!(
-            (9_400..10_600).contains(&moments.len()),
-            "{}",
-            moments.len()
-        );
-        let gaps: Vec<f64> = moments
+        let times = all_moments(Arrivals::Poisson);
+        assert!((9_400..10_600).contains(&times.len()), "{}", times.len());
+        let gaps: Vec<f64> = times
             .windows(2)
             .map(|p| (p[1] - p[0]).as_secs_f64())
             .collect();
@@ -394,12 +396,12 @@ mod tests {
             keys: 10,
             ..Workload::default()
         };
-        let own = [2, 5, 8].map(kv::key);
+        let site_keys = [2, 5, 8].map(kv::key);
         // Of the remaining operations, three in ten hit these keys by chance.
         for (share, expected) in [(1.0, 2_000..2_001), (0.5, 1_200..1_400), (0.0, 500..700)] {
             let mut operations = workload.client(0).unwrap();
             operations.set_site(&workload, 2, 3, share);
-            let is_own = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if own.contains(key));
+            let is_own = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if site_keys.contains(key));
             let count = operations.take(2_000).filter(is_own).count();
             assert!(expected.contains(&count), "{count} with {share}");
         }

@@ -45,7 +45,7 @@ const CONNECTIONS: usize = 10_000;
 const SLOW: usize = 1_000;
 const GARBAGE: usize = 1 << 30;
 /// The duration of open-ended attacks.
-const LASTING: Duration = Duration::from_secs(10);
+const ATTACK_DURATION: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Echo;
@@ -63,9 +63,9 @@ async fn main() {
         std::process::exit(2);
     }
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let args: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let mut failed = 0;
-    match words[..] {
+    match args[..] {
         [] => {
             for attack in ATTACKS {
                 failed += node(attack).await;
@@ -75,7 +75,7 @@ async fn main() {
         [attack, address, directory] if ATTACKS.contains(&attack) => {
             let ca = ClusterCa::load(Path::new(directory)).unwrap();
             let address = address.parse().expect("an address");
-            Stranger { address, ca }.attack(attack).await;
+            AttackClient { address, ca }.attack(attack).await;
         }
         _ => {
             eprintln!("usage: hostile [{}]", ATTACKS.join("|"));
@@ -124,12 +124,12 @@ async fn node(attack: &str) -> usize {
     let address = endpoint.local_address().unwrap();
     let worker = client(&ca, address);
     let mut calls = Calls::default();
-    while calls.took.len() < 2_000 {
-        calls.one(&worker).await;
+    while calls.latencies.len() < 2_000 {
+        calls.measure_one(&worker).await;
     }
     println!(
         "{attack}: alone    {}, {} MiB",
-        calls.tell(),
+        calls.summary(),
         resident() >> 20
     );
 
@@ -140,14 +140,15 @@ async fn node(attack: &str) -> usize {
             .spawn()
             .unwrap(),
     );
-    let (mut calls, mut most) = (Calls::default(), 0);
-    let began = Instant::now();
+    let (mut calls, mut peak) = (Calls::default(), 0);
+    let started_at = Instant::now();
     let mut new_peer = tokio::spawn(new_peer(ca, address));
     let mut joined = None;
     // Run until the attack is over, or for at most 90 s.
-    while began.elapsed() < Duration::from_secs(90) && attacker.0.try_wait().unwrap().is_none() {
-        calls.one(&worker).await;
-        most = most.max(resident());
+    while started_at.elapsed() < Duration::from_secs(90) && attacker.0.try_wait().unwrap().is_none()
+    {
+        calls.measure_one(&worker).await;
+        peak = peak.max(resident());
         if joined.is_none() && new_peer.is_finished() {
             joined = Some((&mut new_peer).await.unwrap());
         }
@@ -162,18 +163,18 @@ async fn node(attack: &str) -> usize {
     };
     println!(
         "{attack}: attacked {}, at most {} MiB; another client {served}",
-        calls.tell(),
-        most >> 20,
+        calls.summary(),
+        peak >> 20,
     );
     let stats = endpoint.stats();
-    let counted: Vec<String> = Counter::ALL
+    let counters: Vec<String> = Counter::ALL
         .iter()
         .skip_while(|counter| **counter != Counter::StaleBoot)
         .chain([&Counter::ClientsConnected])
         .filter(|counter| stats.count(**counter) > 0)
         .map(|counter| format!("{} {}", counter.name(), stats.count(*counter)))
         .collect();
-    println!("{attack}: counted  {}", counted.join(", "));
+    println!("{attack}: counted  {}", counters.join(", "));
     drop(attacker);
     // Dead connections are released after the idle timeout.
     sleep(Duration::from_secs(8)).await;
@@ -190,35 +191,36 @@ fn client(ca: &ClusterCa, address: SocketAddr) -> Client {
 /// Connects during the attack. Returns the time until the first response, if there is one.
 async fn new_peer(ca: ClusterCa, address: SocketAddr) -> Option<Duration> {
     sleep(Duration::from_secs(2)).await;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut calls = Calls::default();
-    calls.one(&client(&ca, address)).await;
-    (calls.failed == 0).then(|| began.elapsed())
+    calls.measure_one(&client(&ca, address)).await;
+    (calls.failed == 0).then(|| started_at.elapsed())
 }
 
 /// Sends requests sequentially.
 #[derive(Default)]
 struct Calls {
-    took: Vec<Duration>,
+    latencies: Vec<Duration>,
     failed: usize,
 }
 
 impl Calls {
-    async fn one(&mut self, worker: &Client) {
-        let began = Instant::now();
-        let (number, body) = (self.took.len() as u64, Bytes::from_static(b"hello"));
-        let called = worker.call(ClientId(1), Sequence(number), body, TIMEOUT);
-        self.failed += usize::from(called.await.is_err());
-        self.took.push(began.elapsed());
+    async fn measure_one(&mut self, worker: &Client) {
+        let started_at = Instant::now();
+        let (number, body) = (self.latencies.len() as u64, Bytes::from_static(b"hello"));
+        let call = worker.call(ClientId(1), Sequence(number), body, TIMEOUT);
+        self.failed += usize::from(call.await.is_err());
+        self.latencies.push(started_at.elapsed());
     }
 
-    fn tell(&mut self) -> String {
-        self.took.sort_unstable();
-        let at = |percent: usize| self.took[(self.took.len() - 1) * percent / 100].as_micros();
-        let (p50, p99, most) = (at(50), at(99), at(100));
+    fn summary(&mut self) -> String {
+        self.latencies.sort_unstable();
+        let percentile =
+            |percent: usize| self.latencies[(self.latencies.len() - 1) * percent / 100].as_micros();
+        let (p50, p99, max) = (percentile(50), percentile(99), percentile(100));
         format!(
-            "{} calls, {} failed, p50 {p50} us, p99 {p99} us, longest {most} us",
-            self.took.len(),
+            "{} calls, {} failed, p50 {p50} us, p99 {p99} us, longest {max} us",
+            self.latencies.len(),
             self.failed
         )
     }
@@ -234,25 +236,31 @@ fn resident() -> u64 {
 }
 
 /// The second process.
-struct Stranger {
+struct AttackClient {
     address: SocketAddr,
     ca: ClusterCa,
 }
 
-impl Stranger {
+impl AttackClient {
     async fn attack(&self, attack: &str) {
         match attack {
             "full" | "idle" => self.stay(CONNECTIONS, Duration::from_secs(60), None).await,
-            "slow" => self.stay(SLOW, LASTING * 2, Some(0)).await,
+            "slow" => self.stay(SLOW, ATTACK_DURATION * 2, Some(0)).await,
             "garbage" => self.packets(),
-            "noise" => self.again(|turn| vec![turn as u8 | 1; 64 << 10]).await,
-            "oversize" => self.again(|_| u32::MAX.to_le_bytes().to_vec()).await,
+            "noise" => {
+                self.send_after_hello(|turn| vec![turn as u8 | 1; 64 << 10])
+                    .await
+            }
+            "oversize" => {
+                self.send_after_hello(|_| u32::MAX.to_le_bytes().to_vec())
+                    .await
+            }
             _ => self.flood().await,
         }
     }
 
-    fn config(&self, identity: &Identity, shows: bool) -> quinn::ClientConfig {
-        hostile::config(identity, shows, CLIENT, None).unwrap()
+    fn config(&self, identity: &Identity, presents_certificate: bool) -> quinn::ClientConfig {
+        hostile::config(identity, presents_certificate, CLIENT, None).unwrap()
     }
 
     async fn dial(&self, socket: &quinn::Endpoint, config: &quinn::ClientConfig) -> Option<Raw> {
@@ -261,42 +269,44 @@ impl Stranger {
         dialled.await.ok()
     }
 
-    /// Holds connections for `lasting` after the last one opens. Each sends nothing, or one byte of
+    /// Holds connections for `duration` after the last one opens. Each sends nothing, or one byte of
     /// a frame every half second.
-    async fn stay(&self, count: usize, lasting: Duration, says: Option<u8>) {
+    async fn stay(&self, count: usize, duration: Duration, first_byte: Option<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
         let slots = Arc::new(Semaphore::new(16));
-        let mut kept = JoinSet::new();
+        let mut connections = JoinSet::new();
         // Use several sockets, to simulate several machines.
         let sockets: Vec<_> = (0..16).map(|_| hostile::socket_at(2).unwrap()).collect();
         for number in 0..count {
             let turn = slots.clone().acquire_owned().await.unwrap();
             let (socket, config) = (sockets[number % sockets.len()].clone(), config.clone());
             let address = self.address;
-            kept.spawn(async move {
+            connections.spawn(async move {
                 let to = (CLUSTER, NodeId(1));
                 let Ok(dialled) = hostile::dial(socket, address, to, config).await else {
                     return;
                 };
-                let settled = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
+                let handshake = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
                 drop(turn);
-                let Ok((mut stream, _responses)) = settled else {
+                let Ok((mut stream, _responses)) = handshake else {
                     return;
                 };
-                if let Some(byte) = says {
+                if let Some(byte) = first_byte {
                     // Start a frame of 64 KiB.
-                    let mut wrote = stream.write_all(&(64_u32 << 10).to_le_bytes()).await;
-                    while wrote.is_ok() {
+                    let mut write_result = stream.write_all(&(64_u32 << 10).to_le_bytes()).await;
+                    while write_result.is_ok() {
                         sleep(Duration::from_millis(500)).await;
-                        wrote = stream.write_all(&[byte]).await;
+                        write_result = stream.write_all(&[byte]).await;
                     }
                 }
                 dialled.connection.closed().await;
             });
-            while kept.try_join_next().is_some() {}
+            while connections.try_join_next().is_some() {}
         }
-        let _ = tokio::time::timeout(lasting, async { while kept.join_next().await.is_some() {} })
-            .await;
+        let _ = tokio::time::timeout(duration, async {
+            while connections.join_next().await.is_some() {}
+        })
+        .await;
     }
 
     /// Sends random packets as fast as possible.
@@ -322,10 +332,10 @@ impl Stranger {
     }
 
     /// Sends a valid hello followed by other bytes, on 16 connections at a time.
-    async fn again(&self, what: fn(usize) -> Vec<u8>) {
+    async fn send_after_hello(&self, make_packet: fn(usize) -> Vec<u8>) {
         let config = self.config(&self.ca.issue(Role::Client).unwrap(), true);
-        let until = Instant::now() + LASTING;
-        let one = async |lane: usize| {
+        let until = Instant::now() + ATTACK_DURATION;
+        let run_lane = async |lane: usize| {
             let socket = hostile::socket_at(2).unwrap();
             for turn in lane.. {
                 if Instant::now() > until {
@@ -334,24 +344,25 @@ impl Stranger {
                 let Some(dialled) = self.dial(&socket, &config).await else {
                     continue;
                 };
-                let settled = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
-                let Ok((mut stream, _responses)) = settled else {
+                let handshake = dialled.settle(&Hello::of(CLUSTER, 0, 0)).await;
+                let Ok((mut stream, _responses)) = handshake else {
                     continue;
                 };
-                let _ = stream.write_all(&what(turn)).await;
+                let _ = stream.write_all(&make_packet(turn)).await;
                 dialled.connection.closed().await;
             }
         };
-        futures_util::future::join_all((0..16).map(one)).await;
+        futures_util::future::join_all((0..16).map(run_lane)).await;
     }
 
     /// Starts handshakes on 128 sockets at a time. Half present no certificate, and half go silent
     /// afterwards.
     async fn flood(&self) {
         let identity = self.ca.issue(Role::Client).unwrap();
-        let configs = [true, false].map(|shows| self.config(&identity, shows));
-        let until = tokio::time::Instant::now() + LASTING;
-        let one = async |lane: usize| {
+        let configs =
+            [true, false].map(|presents_certificate| self.config(&identity, presents_certificate));
+        let until = tokio::time::Instant::now() + ATTACK_DURATION;
+        let run_lane = async |lane: usize| {
             let socket = hostile::socket_at(2).unwrap();
             loop {
                 if let Some(dialled) = self.dial(&socket, &configs[lane % 2]).await {
@@ -359,7 +370,7 @@ impl Stranger {
                 }
             }
         };
-        let all = futures_util::future::join_all((0..128).map(one));
+        let all = futures_util::future::join_all((0..128).map(run_lane));
         let _ = tokio::time::timeout_at(until, all).await;
     }
 }

@@ -52,18 +52,18 @@ async fn main() -> ExitCode {
 }
 
 async fn until_ended(started: Result<ReplicaNode<Raft>, StartError>) -> String {
-    let ended = match started {
+    let result = match started {
         Ok(mut replica) => replica.wait().await,
-        Err(why) => return net_quic::explain(&why),
+        Err(error) => return net_quic::explain(&error),
     };
-    ended.map_or_else(|why| net_quic::explain(&why), |()| "shut down".into())
+    result.map_or_else(|error| net_quic::explain(&error), |()| "shut down".into())
 }
 
 const USAGE: &str = "usage: many_groups DIR ADDRESS,ADDRESS,ADDRESS run NODE | add GROUP";
 
 async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = env::args().skip(1).collect();
-    let [dir, addresses, verb, number] = &words[..] else {
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [dir, addresses, verb, number] = &args[..] else {
         return Err(USAGE.into());
     };
     if !["run", "add"].contains(&verb.as_str()) {
@@ -88,8 +88,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
                 .start_replica(settings, limits, Counter::default())
                 .await;
             groups.spawn(async move {
-                let why = until_ended(started).await;
-                tracing::error!("group {group} has ended: {why}");
+                let reason = until_ended(started).await;
+                tracing::error!("group {group} has ended: {reason}");
             });
         }
         groups.join_all().await;

@@ -46,16 +46,20 @@ pub struct ChecksumReport {
 }
 
 impl ChecksumReport {
-    fn known(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    fn known_checksums(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let replicas = self.replicas.iter();
         replicas.filter_map(|(node, checksum)| Some((*node, *checksum.as_ref().ok()?)))
     }
 
     /// The checksum of more than half of the members, and one member that has it.
     fn majority(&self) -> Option<(NodeId, u64)> {
-        let count = |value| self.known().filter(|(_, other)| *other == value).count();
+        let count = |value| {
+            self.known_checksums()
+                .filter(|(_, other)| *other == value)
+                .count()
+        };
         let is_majority = |(_, value): &(NodeId, u64)| 2 * count(*value) > self.replicas.len();
-        self.known().find(is_majority)
+        self.known_checksums().find(is_majority)
     }
 
     /// Whether every member has reported the same checksum.
@@ -71,9 +75,9 @@ impl ChecksumReport {
         let majority = self.majority();
         let differs = |value| match majority {
             Some((_, majority)) => value != majority,
-            None => self.known().any(|(_, other)| other != value),
+            None => self.known_checksums().any(|(_, other)| other != value),
         };
-        let diverged = self.known().filter(|(_, value)| differs(*value));
+        let diverged = self.known_checksums().filter(|(_, value)| differs(*value));
         diverged.map(|(node, _)| node).collect()
     }
 
@@ -147,9 +151,11 @@ impl Client {
         timeout: Duration,
     ) -> Result<ChecksumReport, CompareError> {
         let until = deadline::within(timeout);
-        let led_until = deadline::within(timeout.min(LEADER_TIMEOUT));
-        self.check_support(led_until).await?;
-        let index = self.commit_checksum(Command::Compute, led_until).await?;
+        let leader_deadline = deadline::within(timeout.min(LEADER_TIMEOUT));
+        self.check_support(leader_deadline).await?;
+        let index = self
+            .commit_checksum(Command::Compute, leader_deadline)
+            .await?;
         let index = Index::take(&mut Decoder::new(index)).map_err(|_| CompareError::Unsupported)?;
         let members = self.members_at(index, until).await?;
         let checksum = async |node| (node, self.checksum_of(node, index, until).await);
@@ -331,9 +337,13 @@ mod tests {
 
     #[test]
     fn a_node_that_skipped_the_index_or_runs_an_earlier_release_is_unknown() {
-        let at = |applied| json!({ "log": { "applied": applied }, "checksums": { "recent": [] } });
-        assert!(matches!(progress(&at(8), Index(9)), Progress::Waiting(_)));
-        for status in [at(9), json!({ "log": { "applied": 9 } })] {
+        let status_at =
+            |applied| json!({ "log": { "applied": applied }, "checksums": { "recent": [] } });
+        assert!(matches!(
+            progress(&status_at(8), Index(9)),
+            Progress::Waiting(_)
+        ));
+        for status in [status_at(9), json!({ "log": { "applied": 9 } })] {
             let progress = progress(&status, Index(9));
             assert!(matches!(progress, Progress::Finished(Err(_))));
         }

@@ -58,9 +58,9 @@ impl Catalogue {
     /// A refusal with the algorithm's reason, such as quorums that do not intersect.
     pub(crate) fn validate(&self, name: &str, options: &Options, nodes: u16) -> anyhow::Result<()> {
         match (self.needed)(name, options, nodes) {
-            Err(why) if !options.is_empty() => {
+            Err(error) if !options.is_empty() => {
                 let variant = variant::name(name, options);
-                Err(refusal(format!("{variant} on {nodes} nodes: {why}")))
+                Err(refusal(format!("{variant} on {nodes} nodes: {error}")))
             }
             _ => Ok(()),
         }
@@ -95,20 +95,20 @@ impl Catalogue {
 }
 
 fn contract<R: Registry>(name: &str) -> Contract {
-    struct Ask(Contract);
-    impl Visitor for Ask {
+    struct Query(Contract);
+    impl Visitor for Query {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             self.0 = A::CONTRACT;
         }
     }
-    let mut ask = Ask(Contract::Register);
-    R::named(name, &mut ask);
-    ask.0
+    let mut query = Query(Contract::Register);
+    R::named(name, &mut query);
+    query.0
 }
 
 fn needed<R: Registry>(name: &str, options: &Options, members: u16) -> Result<usize, String> {
-    struct Ask<'a>(&'a Options, Members, Result<usize, String>);
-    impl Visitor for Ask<'_> {
+    struct Query<'a>(&'a Options, Members, Result<usize, String>);
+    impl Visitor for Query<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut options = A::Options::default();
             self.2 = variant::apply::<A>(self.0, &mut options)
@@ -117,14 +117,14 @@ fn needed<R: Registry>(name: &str, options: &Options, members: u16) -> Result<us
         }
     }
     let members = Members::new((1..=members).map(NodeId)).map_err(|error| error.to_string())?;
-    let mut ask = Ask(options, members, Ok(0));
-    R::named(name, &mut ask);
-    ask.2
+    let mut query = Query(options, members, Ok(0));
+    R::named(name, &mut query);
+    query.2
 }
 
 fn record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String> {
-    struct Show(Bytes, anyhow::Result<String>);
-    impl Visitor for Show {
+    struct RecordFormatter(Bytes, anyhow::Result<String>);
+    impl Visitor for RecordFormatter {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let record = A::Record::decode(self.0.clone());
             self.1 = record
@@ -132,7 +132,7 @@ fn record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String> {
                 .map_err(Into::into);
         }
     }
-    let mut show = Show(bytes, Ok(String::new()));
+    let mut show = RecordFormatter(bytes, Ok(String::new()));
     R::named(name, &mut show);
     show.1
 }
@@ -166,7 +166,7 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
     Ok(chosen)
 }
 
-/// The `chosen` algorithms for which `fits` holds. `rule` states that condition for the error
+/// The `chosen` algorithms for which `is_supported` holds. `rule` states that condition for the error
 /// message. If `list` was `all`, the others are skipped.
 ///
 /// # Errors
@@ -174,15 +174,16 @@ pub(crate) fn chosen(list: &str, names: &[&'static str]) -> anyhow::Result<Vec<&
 pub(crate) fn fitting(
     rule: &str,
     (list, chosen): (&str, &[&'static str]),
-    fits: impl Fn(&str) -> bool,
+    is_supported: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let (fitting, others): (Vec<_>, Vec<_>) = chosen.iter().copied().partition(|name| fits(name));
+    let (supported, others): (Vec<_>, Vec<_>) =
+        chosen.iter().copied().partition(|name| is_supported(name));
     let is_all = list.trim().eq_ignore_ascii_case("all");
-    if fitting.is_empty() || !(others.is_empty() || is_all) {
+    if supported.is_empty() || !(others.is_empty() || is_all) {
         let names = others.join(", ");
         return Err(refusal(format!("{rule}; leave {names} out")));
     }
-    Ok(fitting)
+    Ok(supported)
 }
 
 /// The algorithms of some variants, each once.

@@ -23,12 +23,12 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         crate::output::show!("{}", regions[1]);
     }
     warn(&first, &second);
-    let spoilt = match flags.fail_above {
+    let invalidated = match flags.fail_above {
         Some(_) => Diff::invalidated(&first, &second),
         None => Vec::new(),
     };
     // A run that has become invalid also leaves nothing to compare, but that is a result.
-    if comparison.is_empty() && spoilt.is_empty() {
+    if comparison.is_empty() && invalidated.is_empty() {
         return Err(refusal(format!(
             "nothing was compared: the reports have no valid run of the same algorithm under the same conditions \
              in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
@@ -43,13 +43,13 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
         return Ok(DONE);
     };
     let mut status = DONE;
-    for spoilt in spoilt {
+    for invalidated in invalidated {
         status = FAILED;
-        crate::output::eshowln!("FAILED {spoilt}");
+        crate::output::eshowln!("FAILED {invalidated}");
     }
-    for worse in comparison.worse_by(percent / 100.0) {
+    for regression in comparison.worse_by(percent / 100.0) {
         status = FAILED;
-        crate::output::eshowln!("FAILED {}", worse.describe());
+        crate::output::eshowln!("FAILED {}", regression.describe());
     }
     for row in &comparison.missing {
         status = FAILED;
@@ -86,18 +86,20 @@ fn warn(first: &Report, second: &Report) {
 }
 
 /// Flags that do not affect the measurements.
-const HARMLESS: [&str; 4] = ["--out", "--seed", "--json", "--history"];
+const IGNORED_FLAGS: [&str; 4] = ["--out", "--seed", "--json", "--history"];
 
 /// The flags that only one of two commands has, or that have other values there.
 fn different_flags<'a>(first: &'a str, second: &'a str) -> BTreeSet<&'a str> {
     let (first, second) = (flags_of(first), flags_of(second));
     let different = first.symmetric_difference(&second).map(|(flag, _)| *flag);
-    different.filter(|flag| !HARMLESS.contains(flag)).collect()
+    different
+        .filter(|flag| !IGNORED_FLAGS.contains(flag))
+        .collect()
 }
 
 /// A summary of a report's content.
 fn content(report: &Report) -> String {
-    let named = |run: &Run| {
+    let describe = |run: &Run| {
         let valid = if run.verdict.valid { "" } else { ", invalid" };
         let (name, nodes, payload) = (run.title(), run.nodes, run.payload);
         format!(
@@ -105,7 +107,7 @@ fn content(report: &Report) -> String {
             run.clients
         )
     };
-    let runs: BTreeSet<String> = report.runs.iter().map(named).collect();
+    let runs: BTreeSet<String> = report.runs.iter().map(describe).collect();
     match runs.is_empty() {
         true => "no run at all".to_owned(),
         false => runs.into_iter().collect::<Vec<_>>().join(", "),

@@ -51,9 +51,9 @@ pub(crate) fn threads(pid: u32) -> io::Result<SortedMap<OsString, Duration>> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             account => account?,
         };
-        let ran = account.split_whitespace().next().ok_or_else(malformed)?;
-        let ran = ran.parse().map_err(|_| malformed())?;
-        used.insert(thread.file_name(), Duration::from_nanos(ran));
+        let run_time = account.split_whitespace().next().ok_or_else(malformed)?;
+        let run_time = run_time.parse().map_err(|_| malformed())?;
+        used.insert(thread.file_name(), Duration::from_nanos(run_time));
     }
     Ok(used)
 }
@@ -96,11 +96,11 @@ pub(crate) fn parse_ps(time: &str) -> io::Result<Usage> {
 /// clients. Child processes inherit the limit.
 pub(crate) fn raise_open_files_limit() {
     let mut limit = getrlimit(Resource::Nofile);
-    let wanted = limit
+    let target = limit
         .maximum
         .map_or(OPEN_FILES, |hard| hard.min(OPEN_FILES));
-    if limit.current.is_some_and(|soft| soft < wanted) {
-        limit.current = Some(wanted);
+    if limit.current.is_some_and(|soft| soft < target) {
+        limit.current = Some(target);
         // Most runs fit into the old limit, and the others report the error when they reach it.
         let _ = setrlimit(Resource::Nofile, limit);
     }

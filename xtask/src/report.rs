@@ -21,16 +21,16 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
         crate::output::show!("{}", cost::markdown::<R>().map_err(refusal)?);
         return Ok(DONE);
     }
-    if let Some(into) = &flags.into {
-        let report = join(&flags.directories, into, flags.mixed)?;
-        return show(&report, into, flags.svg);
+    if let Some(destination) = &flags.into {
+        let report = join(&flags.directories, destination, flags.mixed)?;
+        return show(&report, destination, flags.svg);
     }
     let [directory] = &flags.directories[..] else {
         return Err(refusal(
             "several reports: `--into DIR` joins them in a new one, `compare A B` compares two",
         ));
     };
-    if fs::metadata(directory).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+    if fs::metadata(directory).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir()) {
         let report = Report::read(directory).map_err(refused)?;
         crate::output::show!("{}", report.to_text());
         crate::output::eshowln!(
@@ -60,11 +60,11 @@ fn show(report: &Report, directory: &Path, draws: bool) -> anyhow::Result<u8> {
 }
 
 /// Joins reports in a new one.
-fn join(sources: &[PathBuf], into: &Path, mixed: bool) -> anyhow::Result<Report> {
-    if let Some(source) = sources.iter().find(|source| is_in(source, into)) {
+fn join(sources: &[PathBuf], destination: &Path, mixed: bool) -> anyhow::Result<Report> {
+    if let Some(source) = sources.iter().find(|source| is_in(source, destination)) {
         return Err(refusal(format!(
             "--into {}: the new report would replace {}, which is joined",
-            into.display(),
+            destination.display(),
             source.display()
         )));
     }
@@ -81,7 +81,7 @@ fn join(sources: &[PathBuf], into: &Path, mixed: bool) -> anyhow::Result<Report>
             refusal(format!("{first} and {source}: {error}{remedy}"))
         })?;
     }
-    joined.write(into).map_err(refused)?;
+    joined.write(destination).map_err(refused)?;
     Ok(joined)
 }
 

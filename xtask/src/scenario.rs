@@ -109,7 +109,7 @@ impl Scenario {
     }
 
     /// The comments at the top of the script.
-    fn story(&self) -> String {
+    fn description(&self) -> String {
         let lines = self.script.lines();
         let lines = lines.take_while(|line| line.starts_with('#'));
         lines.map(|line| format!("{line}\n")).collect()
@@ -130,11 +130,11 @@ impl Scenario {
     fn play(&self) -> anyhow::Result<Result<Transcript, ScenarioError>> {
         match &(self.stage.unreadable)(&self.script)[..] {
             [] => Ok((self.stage.play)(&self.script)),
-            [first, more @ ..] => {
+            [first, rest @ ..] => {
                 let (file, line) = (self.file.display(), first.line);
                 let mut text = format!("{file}:{line}: `{}`: {}", first.text, first.reason);
-                if !more.is_empty() {
-                    let lines: Vec<_> = more.iter().map(|error| error.line.to_string()).collect();
+                if !rest.is_empty() {
+                    let lines: Vec<_> = rest.iter().map(|error| error.line.to_string()).collect();
                     text.push_str(&format!("; nor can line {} be read", lines.join(", ")));
                 }
                 Err(refusal(text))
@@ -173,16 +173,16 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         return Err(refusal("--svg draws one scenario; name it"));
     }
     if let Some(file) = &flags.playground {
-        let opening = opening(&chosen)?;
-        crate::playground::write(file, &opening)?;
+        let initial_view = initial_view_of(&chosen)?;
+        crate::playground::write(file, &initial_view)?;
     }
     // One scenario may run on several algorithms.
     let is_compared = chosen.len() > 1 && !has_others;
     let mut status = DONE;
-    for (place, scenario) in chosen.into_iter().enumerate() {
-        let played = scenario.play()?;
-        if flags.name != "all" && place == 0 {
-            crate::output::showln!("{}", scenario.story());
+    for (index, scenario) in chosen.into_iter().enumerate() {
+        let result = scenario.play()?;
+        if flags.name != "all" && index == 0 {
+            crate::output::showln!("{}", scenario.description());
         }
         if is_compared {
             crate::output::showln!("on {}:", scenario.stage.name);
@@ -191,7 +191,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
             true => scenario.file_of_its_own(file),
             false => file.clone(),
         });
-        match played {
+        match result {
             Ok(transcript) => {
                 show(scenario, &transcript, flags);
                 if let Some(file) = drawing {
@@ -205,12 +205,12 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
                 let (file, name) = (scenario.file.display(), scenario.stage.name);
                 crate::output::showln!("FAILED {file} ({name}): {error}");
                 if let Some(file) = drawing {
-                    let left = match file.exists() {
+                    let stale_note = match file.exists() {
                         true => "; the file has an earlier drawing",
                         false => "",
                     };
                     crate::output::eshowln!(
-                        "{} is not drawn, because the scenario failed{left}",
+                        "{} is not drawn, because the scenario failed{stale_note}",
                         file.display()
                     );
                 }
@@ -221,7 +221,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
 }
 
 /// The initial content of a playground page: one scenario on one or two algorithms.
-fn opening(chosen: &[&Scenario]) -> anyhow::Result<Opening> {
+fn initial_view_of(chosen: &[&Scenario]) -> anyhow::Result<Opening> {
     match chosen {
         [first, others @ ..] if others.len() < 2 && others.iter().all(|o| o.file == first.file) => {
             Ok(Opening::Scenario {
@@ -241,12 +241,12 @@ fn show(scenario: &Scenario, transcript: &Transcript, flags: &ScenarioFlags) {
         crate::output::showln!("ok     {:44} {}", scenario.name, scenario.title());
         return;
     }
-    let told = told::told(
+    let annotated = told::told(
         &scenario.script,
         scenario.stage.name,
         &transcript.to_string(),
     );
-    crate::output::showln!("{told}");
+    crate::output::showln!("{annotated}");
 }
 
 /// Loads the file at path `name`, once per algorithm that runs it. `None` if `name` is a scenario
@@ -258,7 +258,9 @@ fn named_file(all: &[Scenario], name: &str) -> anyhow::Result<Option<Vec<Scenari
         return Ok(None);
     }
     let scenarios = scenarios(path)?;
-    let lines = scenarios.iter().flat_map(|one| one.script.lines());
+    let lines = scenarios
+        .iter()
+        .flat_map(|candidate| candidate.script.lines());
     let mut lines = lines.map(str::trim);
     if lines.all(|line| line.is_empty() || line.starts_with('#')) {
         return Err(refusal(format!(
@@ -273,14 +275,14 @@ fn scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
     let text = read(file)?;
     let names = STAGES.iter().map(|stage| stage.name).collect::<Vec<_>>();
     let script = names::resolved(file, scenario::script(&text), &names)?;
-    let on = |stage: Stage| Scenario::new(file, stage, &script);
-    Ok(stages(file, &script).into_iter().map(on).collect())
+    let scenario_on = |stage: Stage| Scenario::new(file, stage, &script);
+    Ok(stages(file, &script).into_iter().map(scenario_on).collect())
 }
 
 /// The algorithms that run a file: those it names, else that of its crate, else those that can
 /// parse the most of its lines.
 fn stages(path: &Path, script: &str) -> Vec<Stage> {
-    let says = script.lines().find_map(|line| {
+    let declared = script.lines().find_map(|line| {
         let names = line.strip_prefix("algorithm ")?.split('#').next()?;
         let stage = |name| STAGES.iter().find(|stage| stage.name == name).copied();
         Some(names.split(' ').filter_map(stage).collect())
@@ -293,20 +295,22 @@ fn stages(path: &Path, script: &str) -> Vec<Stage> {
         let stage = STAGES.iter().find(|stage| name == stage.name)?;
         Some(vec![*stage])
     });
-    if let Some(stages) = says.or(of_crate) {
+    if let Some(stages) = declared.or(of_crate) {
         return stages;
     }
-    let strange = |stage: &Stage| (stage.unreadable)(script).len();
-    let least = STAGES.iter().map(strange).min();
-    let best = STAGES.iter().filter(|stage| Some(strange(stage)) == least);
+    let unreadable_lines = |stage: &Stage| (stage.unreadable)(script).len();
+    let fewest = STAGES.iter().map(unreadable_lines).min();
+    let best = STAGES
+        .iter()
+        .filter(|stage| Some(unreadable_lines(stage)) == fewest);
     best.copied().collect()
 }
 
 /// The text of a scenario file.
 fn read(file: &Path) -> anyhow::Result<String> {
-    let cannot = || format!("cannot read {}", file.display());
-    let bytes = fs::read(file).with_context(cannot).map_err(refused)?;
-    text::read(&bytes).with_context(cannot).map_err(refused)
+    let read_error = || format!("cannot read {}", file.display());
+    let bytes = fs::read(file).with_context(read_error).map_err(refused)?;
+    text::read(&bytes).with_context(read_error).map_err(refused)
 }
 
 /// The scenarios that `name` selects: all of them, an exact match, or a unique prefix match.
@@ -314,27 +318,27 @@ fn choose<'a>(all: &'a [Scenario], name: &str) -> anyhow::Result<Vec<&'a Scenari
     if name == "all" {
         return Ok(all.iter().collect());
     }
-    let whole: Vec<_> = all
+    let exact_matches: Vec<_> = all
         .iter()
         .filter(|scenario| scenario.name == name)
         .collect();
-    let begun: Vec<_> = all
+    let prefix_matches: Vec<_> = all
         .iter()
         .filter(|scenario| scenario.name.starts_with(name))
         .collect();
-    let is_one = |found: &[&Scenario]| {
-        let names = found.iter().map(|scenario| &scenario.file);
+    let is_single_file = |matches: &[&Scenario]| {
+        let names = matches.iter().map(|scenario| &scenario.file);
         names.collect::<SortedSet<_>>().len() == 1
     };
-    match (&whole[..], &begun[..]) {
-        (found, _) if is_one(found) => Ok(whole),
-        ([], found) if is_one(found) => Ok(begun),
+    match (&exact_matches[..], &prefix_matches[..]) {
+        (matches, _) if is_single_file(matches) => Ok(exact_matches),
+        ([], matches) if is_single_file(matches) => Ok(prefix_matches),
         ([], []) => Err(refusal(format!(
             "no scenario is called `{name}`; `cargo xtask scenario list` names all"
         ))),
         _ => Err(refusal(format!(
             "`{name}` could be any of {}",
-            begun
+            prefix_matches
                 .iter()
                 .map(|scenario| scenario.name.as_str())
                 .collect::<Vec<_>>()
@@ -345,23 +349,23 @@ fn choose<'a>(all: &'a [Scenario], name: &str) -> anyhow::Result<Vec<&'a Scenari
 
 /// All scenarios in the source tree, by directory and then by name.
 fn find(root: &Path) -> anyhow::Result<Vec<Scenario>> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     let directories = STAGES
         .iter()
         .map(|stage| root.join(stage.name).join("testdata"));
     for directory in directories.chain([root.join(STORIES)]) {
         for file in files(&directory).map_err(refused)? {
-            found.extend(scenarios(&file)?);
+            paths.extend(scenarios(&file)?);
         }
     }
-    Ok(found)
+    Ok(paths)
 }
 
 /// The playground's stories, each as one script for all the algorithms that it covers.
 pub(crate) fn stories(root: &Path) -> anyhow::Result<Vec<Opening>> {
-    let told = |file: PathBuf| opening(&scenarios(&file)?.iter().collect::<Vec<_>>());
+    let load = |file: PathBuf| initial_view_of(&scenarios(&file)?.iter().collect::<Vec<_>>());
     let files = files(&root.join(STORIES)).map_err(refused)?;
-    files.into_iter().map(told).collect()
+    files.into_iter().map(load).collect()
 }
 
 fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {

@@ -17,14 +17,14 @@ struct Decode<'a> {
 impl Visitor for Decode<'_> {
     fn visit<A: Runnable, L: Load<A>>(&mut self) {
         if self.is_record {
-            again::<A::Record>(self.bytes);
+            check_round_trip::<A::Record>(self.bytes);
         } else {
-            again::<A::Message>(self.bytes);
+            check_round_trip::<A::Message>(self.bytes);
         }
     }
 }
 
-fn again<T: Wire + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
+fn check_round_trip<T: Wire + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
     let Ok(value) = T::decode(Bytes::copy_from_slice(bytes)) else {
         return;
     };
@@ -50,10 +50,10 @@ fn any_bytes_are_a_message_or_a_typed_error() {
         let is_record = first & 1 == 1;
         assert!(Shipped::named(name, &mut Decode { is_record, bytes }));
     };
-    let kept = concat!(
+    let corpus_dir = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/__fuzz__/messages_and_records"
     );
-    consensus_core::fuzz::replay(kept, check);
+    consensus_core::fuzz::replay(corpus_dir, check);
     bolero::check!(name = "messages_and_records").for_each(check);
 }

@@ -52,6 +52,6 @@ pub(crate) fn join() {
 
 /// False under `cargo test`, `--test` and `--list`, whose output other programs read.
 pub(crate) fn is_measuring() -> bool {
-    let has = |flag: &str| env::args_os().any(|argument| argument == flag);
-    has("--bench") && !has("--test") && !has("--list")
+    let has_flag = |flag: &str| env::args_os().any(|argument| argument == flag);
+    has_flag("--bench") && !has_flag("--test") && !has_flag("--list")
 }

@@ -24,11 +24,11 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
         let mut group = c.benchmark_group(format!("livelock/{}", policy.name));
         group.sampling_mode(SamplingMode::Flat);
         for proposers in [2, 3, 5, 7, 9] {
-            let (mut fought, mut undecided) = (0, 0);
+            let (mut contended, mut undecided) = (0, 0);
             group.bench_function(format!("p{proposers}"), |b| {
                 b.iter_custom(|duels| {
-                    let seeds = fought..fought + duels;
-                    fought += duels;
+                    let seeds = contended..contended + duels;
+                    contended += duels;
                     let times = seeds.map(|seed| {
                         let verdict =
                             duel(policy, proposers, CUTOFF, seed).expect("no invariant breaks");
@@ -38,10 +38,10 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
                     times.sum()
                 });
             });
-            if fought > 0 {
-                let share = 100.0 * undecided as f64 / fought as f64;
+            if contended > 0 {
+                let share = 100.0 * undecided as f64 / contended as f64;
                 println!(
-                    "livelock/{}/p{proposers}: undecided {undecided} of {fought} duels ({share:.1} %)",
+                    "livelock/{}/p{proposers}: undecided {undecided} of {contended} duels ({share:.1} %)",
                     policy.name
                 );
             }
@@ -121,14 +121,14 @@ const TIMEOUTS: [(u64, u64); 10] = [
 fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
     let mut group = c.benchmark_group("split_vote");
     group.sampling_mode(SamplingMode::Flat);
-    for (least, most) in TIMEOUTS {
+    for (min_timeout, max_timeout) in TIMEOUTS {
         let ms = Duration::from_millis;
-        let election = Election::published(RangeInclusive::new(ms(least), ms(most)));
-        let (mut held, mut open) = (0, 0);
-        group.bench_function(format!("{least}-{most}"), |b| {
+        let election = Election::published(RangeInclusive::new(ms(min_timeout), ms(max_timeout)));
+        let (mut rounds_held, mut open) = (0, 0);
+        group.bench_function(format!("{min_timeout}-{max_timeout}"), |b| {
             b.iter_custom(|elections| {
-                let seeds = held..held + elections;
-                held += elections;
+                let seeds = rounds_held..rounds_held + elections;
+                rounds_held += elections;
                 let times = seeds.map(|seed| {
                     let outage = election.outage(seed).expect("no invariant breaks");
                     open += u64::from(outage.is_none());
@@ -139,7 +139,7 @@ fn split_vote(c: &mut Criterion<settings::VirtualTime>) {
         });
         if open > 0 {
             println!(
-                "split_vote/{least}-{most}: no leader after {:?} in {open} of {held} elections",
+                "split_vote/{min_timeout}-{max_timeout}: no leader after {:?} in {open} of {rounds_held} elections",
                 election.cutoff
             );
         }

@@ -10,8 +10,8 @@ use criterion::{Criterion, criterion_group};
 
 /// `quic/<algorithm>/n3`: one commit on real QUIC endpoints on loopback with synced logs, one client.
 fn on_this_machine(c: &mut Criterion) {
-    struct Each<'a>(&'a mut Criterion);
-    impl Visitor for Each<'_> {
+    struct BenchmarkVisitor<'a>(&'a mut Criterion);
+    impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("quic/{}", A::NAME));
             // Set up once: criterion calls the closure again for every sample of one benchmark.
@@ -26,7 +26,7 @@ fn on_this_machine(c: &mut Criterion) {
             group.finish();
         }
     }
-    algorithms::each(&mut Each(c));
+    algorithms::each(&mut BenchmarkVisitor(c));
 }
 
 criterion_group! {

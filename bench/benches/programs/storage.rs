@@ -24,14 +24,14 @@ use std::{
 };
 
 const PAYLOAD: [u8; 256] = [0x5a; 256];
-const WHO: Identity = Identity {
+const IDENTITY: Identity = Identity {
     cluster: ClusterId(1),
     node: NodeId(1),
 };
 
-struct Told(Sender<Lsn>);
+struct DurableSender(Sender<Lsn>);
 
-impl Completion for Told {
+impl Completion for DurableSender {
     fn durable(&self, _: GroupId, lsn: Lsn) {
         // The benchmark may have ended already.
         let _ = self.0.send(lsn);
@@ -57,25 +57,25 @@ fn directory(name: &str) -> PathBuf {
 /// A disk, and the directory of its log.
 struct Log<D> {
     disk: D,
-    told: Receiver<Lsn>,
+    durable_lsns: Receiver<Lsn>,
     next: u64,
     durable: u64,
     released: u64,
 }
 
 impl<D: Disk> Log<D> {
-    fn new(disk: D, told: Receiver<Lsn>) -> Self {
+    fn new(disk: D, durable_lsns: Receiver<Lsn>) -> Self {
         Self {
             disk,
-            told,
+            durable_lsns,
             next: 1,
             durable: 0,
             released: 1,
         }
     }
 
-    /// Appends `batch` records and waits until at most `behind` records are not durable.
-    fn round(&mut self, batch: u64, behind: u64) {
+    /// Appends `batch` records and waits until at most `backlog` records are not durable.
+    fn round(&mut self, batch: u64, backlog: u64) {
         let mut append = Append::in_buffer(GroupId(0), Lsn(self.next), self.disk.buffer());
         for _ in 0..batch {
             append.push(|out| out.extend_from_slice(&PAYLOAD));
@@ -83,8 +83,8 @@ impl<D: Disk> Log<D> {
         append.forced = true;
         self.disk.append(append);
         self.next += batch;
-        while self.durable + behind < self.next - 1 {
-            self.durable = self.told.recv().unwrap().0;
+        while self.durable + backlog < self.next - 1 {
+            self.durable = self.durable_lsns.recv().unwrap().0;
         }
         // Release old records, as a node does after a snapshot, to bound disk usage.
         if self.next - self.released > 500_000 {
@@ -109,8 +109,8 @@ fn appends(c: &mut Criterion) {
         // Criterion calls the closure once per sample. Set up the log only once, or its first write
         // would dominate the measurement.
         if batch < 4096 {
-            let (sender, told) = channel();
-            let mut log = Log::new(MemoryDisk::new(Told(sender)), told);
+            let (sender, durable_lsns) = channel();
+            let mut log = Log::new(MemoryDisk::new(DurableSender(sender)), durable_lsns);
             group.bench_function(format!("memory/batch{batch}"), |b| {
                 b.iter(|| log.round(batch, 0));
             });
@@ -126,15 +126,16 @@ fn appends(c: &mut Criterion) {
         });
         drop(file);
         std::fs::remove_file(path).unwrap();
-        for (name, behind) in [("wal", 0), ("group", batch)] {
+        for (name, backlog) in [("wal", 0), ("group", batch)] {
             let path = directory(name);
-            format(&path, WHO).unwrap();
-            let (sender, told) = channel();
-            let opened = Wal::open(&path, WHO, Options::default(), Told(sender)).unwrap();
-            let mut log = Log::new(opened.wal, told);
-            log.round(batch, behind);
+            format(&path, IDENTITY).unwrap();
+            let (sender, durable_lsns) = channel();
+            let opened =
+                Wal::open(&path, IDENTITY, Options::default(), DurableSender(sender)).unwrap();
+            let mut log = Log::new(opened.wal, durable_lsns);
+            log.round(batch, backlog);
             group.bench_function(format!("{name}/batch{batch}"), |b| {
-                b.iter(|| log.round(batch, behind));
+                b.iter(|| log.round(batch, backlog));
             });
             drop(log);
             remove_dir_all(path).unwrap();

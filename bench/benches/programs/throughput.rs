@@ -16,8 +16,8 @@ const CONTENDERS: [u32; 3] = [1, 3, 9];
 
 /// `in_memory/<algorithm>/n<N>_w<W>`: W commands proposed, until every node has decided them.
 fn in_memory(c: &mut Criterion) {
-    struct Each<'a>(&'a mut Criterion);
-    impl Visitor for Each<'_> {
+    struct BenchmarkVisitor<'a>(&'a mut Criterion);
+    impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("in_memory/{}", A::NAME));
             for (nodes, window) in NODES.iter().flat_map(|n| WINDOWS.map(|w| (*n, w))) {
@@ -37,13 +37,13 @@ fn in_memory(c: &mut Criterion) {
             group.finish();
         }
     }
-    algorithms::each(&mut Each(c));
+    algorithms::each(&mut BenchmarkVisitor(c));
 }
 
 /// `in_process/<algorithm>/n3_c<C>`: C concurrent clients, one operation each.
 fn in_process(c: &mut Criterion) {
-    struct Each<'a>(&'a mut Criterion);
-    impl Visitor for Each<'_> {
+    struct BenchmarkVisitor<'a>(&'a mut Criterion);
+    impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("in_process/{}", A::NAME));
             group.sampling_mode(SamplingMode::Flat);
@@ -58,7 +58,7 @@ fn in_process(c: &mut Criterion) {
             group.finish();
         }
     }
-    algorithms::each(&mut Each(c));
+    algorithms::each(&mut BenchmarkVisitor(c));
 }
 
 /// `reads/<algorithm>/n3_c<C>`: C concurrent clients, one linearizable read each. `raft-lease` and
@@ -79,15 +79,15 @@ fn reads(c: &mut Criterion) {
         }
         group.finish();
     }
-    struct Each<'a>(&'a mut Criterion);
-    impl Visitor for Each<'_> {
+    struct BenchmarkVisitor<'a>(&'a mut Criterion);
+    impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             if A::CONTRACT != Contract::AtomicCommit {
                 bench::<A>(self.0, A::NAME, &A::Options::default());
             }
         }
     }
-    algorithms::each(&mut Each(c));
+    algorithms::each(&mut BenchmarkVisitor(c));
     let mut options = multipaxos::Options::default();
     options.set("lease_ms", "300").expect("a known option");
     bench::<multipaxos::MultiPaxos>(c, "multipaxos-lease", &options);
@@ -98,8 +98,8 @@ fn reads(c: &mut Criterion) {
 
 /// `hot_key/<algorithm>/n3_c<C>`: C concurrent clients, one completed write each, all to the same key.
 fn hot_key(c: &mut Criterion) {
-    struct Each<'a>(&'a mut Criterion);
-    impl Visitor for Each<'_> {
+    struct BenchmarkVisitor<'a>(&'a mut Criterion);
+    impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("hot_key/{}", A::NAME));
             group.sampling_mode(SamplingMode::Flat);
@@ -114,7 +114,7 @@ fn hot_key(c: &mut Criterion) {
             group.finish();
         }
     }
-    algorithms::each(&mut Each(c));
+    algorithms::each(&mut BenchmarkVisitor(c));
 }
 
 criterion_group! {

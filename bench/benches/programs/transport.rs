@@ -104,15 +104,15 @@ fn endpoint(ca: &ClusterCa, node: NodeId) -> Endpoint {
     .expect("a free port")
 }
 
-/// The accepting endpoint runs on `there`; everything else runs on the caller's runtime.
-async fn pair(there: &Runtime) -> Pair {
+/// The accepting endpoint runs on `remote_runtime`; everything else runs on the caller's runtime.
+async fn pair(remote_runtime: &Runtime) -> Pair {
     let ca = ClusterCa::generate(CLUSTER).expect("randomness");
     let dialled = {
-        let _there = there.enter();
+        let _runtime_guard = remote_runtime.enter();
         endpoint(&ca, NodeId(2))
     };
     let endpoints = [endpoint(&ca, NodeId(1)), dialled];
-    let address = |at: usize| endpoints[at].local_address().expect("bound");
+    let address = |index: usize| endpoints[index].local_address().expect("bound");
     let members: BTreeMap<NodeId, SocketAddr> =
         [(NodeId(1), address(0)), (NodeId(2), address(1))].into();
     let arrived = Counting::default();
@@ -141,7 +141,7 @@ async fn pair(there: &Runtime) -> Pair {
 impl Pair {
     async fn echo(&self, rounds: u64) -> Duration {
         let body = Bytes::from(vec![7; ECHO]);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for round in 0..rounds {
             let call = self.client.call_at(
                 NodeId(2),
@@ -152,12 +152,12 @@ impl Pair {
             );
             assert!(matches!(call.await, Ok(Answer::Done(echoed)) if echoed == body));
         }
-        begun.elapsed()
+        started_at.elapsed()
     }
 
     async fn stream(&mut self, rounds: u64) -> Duration {
         let payload = Bytes::from(vec![7; CHUNK]);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for _ in 0..rounds {
             for _ in 0..CHUNKS {
                 let payload = payload.clone();
@@ -168,15 +168,15 @@ impl Pair {
             // forever.
             self.arrived.progress.notified().await;
         }
-        begun.elapsed()
+        started_at.elapsed()
     }
 }
 
 /// Two plain UDP sockets, the second of which echoes.
-async fn bare(there: &Runtime) -> UdpSocket {
+async fn bare(remote_runtime: &Runtime) -> UdpSocket {
     let local: SocketAddr = ([127, 0, 0, 1], 0).into();
     let echo = {
-        let _there = there.enter();
+        let _runtime_guard = remote_runtime.enter();
         let socket = std::net::UdpSocket::bind(local).expect("a free port");
         socket.set_nonblocking(true).expect("a socket");
         UdpSocket::from_std(socket).expect("a socket")
@@ -184,7 +184,7 @@ async fn bare(there: &Runtime) -> UdpSocket {
     let socket = UdpSocket::bind(local).await.expect("a free port");
     let to = echo.local_addr().expect("bound");
     socket.connect(to).await.expect("loopback");
-    there.spawn(async move {
+    remote_runtime.spawn(async move {
         let mut packet = [0; 2 * ECHO];
         while let Ok((length, from)) = echo.recv_from(&mut packet).await {
             let _ = echo.send_to(&packet[..length], from).await;
@@ -195,13 +195,13 @@ async fn bare(there: &Runtime) -> UdpSocket {
 
 async fn bare_echo(socket: &UdpSocket, rounds: u64) -> Duration {
     let mut packet = [7; ECHO];
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for _ in 0..rounds {
         socket.send(&packet).await.expect("loopback");
         let length = socket.recv(&mut packet).await.expect("loopback");
         assert_eq!(length, ECHO);
     }
-    begun.elapsed()
+    started_at.elapsed()
 }
 
 /// A runtime with one worker thread, like a node's network runtime. It keeps running while no
@@ -213,20 +213,20 @@ fn thread() -> Runtime {
 }
 
 fn transport(c: &mut Criterion) {
-    let (here, there) = (thread(), thread());
+    let (local_runtime, remote_runtime) = (thread(), thread());
     // The measured work runs on the thread of its endpoint, not on Criterion's.
-    let handle = here.handle().clone();
-    let there = Arc::new(there);
-    let made = Arc::clone(&there);
-    let on_thread = handle.spawn(async move { pair(&made).await });
+    let handle = local_runtime.handle().clone();
+    let remote_runtime = Arc::new(remote_runtime);
+    let pair_runtime = Arc::clone(&remote_runtime);
+    let on_thread = handle.spawn(async move { pair(&pair_runtime).await });
     let pair = Arc::new(Mutex::new(handle.block_on(on_thread).expect("a pair")));
-    let run = |rounds, what: fn(&mut Pair, u64) -> Run<'_>| {
+    let run = |rounds, exchange: fn(&mut Pair, u64) -> Run<'_>| {
         let pair = Arc::clone(&pair);
-        let task = handle.spawn(async move { what(&mut *pair.lock().await, rounds).await });
+        let task = handle.spawn(async move { exchange(&mut *pair.lock().await, rounds).await });
         handle.block_on(task).expect("an answer")
     };
-    let made = Arc::clone(&there);
-    let on_thread = handle.spawn(async move { Arc::new(bare(&made).await) });
+    let pair_runtime = Arc::clone(&remote_runtime);
+    let on_thread = handle.spawn(async move { Arc::new(bare(&pair_runtime).await) });
     let socket = handle.block_on(on_thread).expect("two sockets");
     c.bench_function("raw/echo", |b| {
         b.iter_custom(|rounds| {

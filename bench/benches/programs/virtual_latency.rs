@@ -11,8 +11,8 @@ use criterion::{Criterion, criterion_group};
 /// `virtual/<algorithm>/n<N>`: virtual time with a constant one-way delay of a millisecond and free
 /// disks.
 fn in_virtual_time(c: &mut Criterion<settings::VirtualTime>) {
-    struct Each<'a>(&'a mut Criterion<settings::VirtualTime>);
-    impl Visitor for Each<'_> {
+    struct BenchmarkVisitor<'a>(&'a mut Criterion<settings::VirtualTime>);
+    impl Visitor for BenchmarkVisitor<'_> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let mut group = self.0.benchmark_group(format!("virtual/{}", A::NAME));
             for nodes in [3, 5, 7] {
@@ -29,7 +29,7 @@ fn in_virtual_time(c: &mut Criterion<settings::VirtualTime>) {
             group.finish();
         }
     }
-    algorithms::each(&mut Each(c));
+    algorithms::each(&mut BenchmarkVisitor(c));
 }
 
 criterion_group! {

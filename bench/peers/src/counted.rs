@@ -74,7 +74,7 @@ impl<A: LogProtocol> Counted<A> {
     }
 
     /// The highest count of any node.
-    fn counted(&self) -> u64 {
+    fn max_count(&self) -> u64 {
         let counts = self.counts.iter().map(|count| count.0.load(Relaxed));
         counts.max().unwrap_or_default()
     }
@@ -82,14 +82,14 @@ impl<A: LogProtocol> Counted<A> {
 
 impl<A: LogProtocol> Clients for Counted<A> {
     fn run(&mut self, operations: u64) -> Duration {
-        let before = self.counted();
-        let took = self.cluster.run(operations);
+        let before = self.max_count();
+        let elapsed = self.cluster.run(operations);
         assert_eq!(
-            self.counted() - before,
+            self.max_count() - before,
             operations * self.clients,
             "each command counts once"
         );
-        took
+        elapsed
     }
 }
 
@@ -101,9 +101,9 @@ mod tests {
     fn every_command_is_counted() {
         for threads in [Threads::One, Threads::Two] {
             let mut cluster = Counted::<raft::Raft>::start(threads, 3);
-            let before = cluster.counted();
+            let before = cluster.max_count();
             cluster.run(5);
-            assert_eq!(cluster.counted(), before + 15, "{threads:?}");
+            assert_eq!(cluster.max_count(), before + 15, "{threads:?}");
         }
     }
 }

@@ -51,14 +51,14 @@ fn turn(start: Start, window: usize) -> f64 {
     let mut cluster = start(window);
     // The first access to memory is expensive, so it is not measured.
     cluster.decide(window);
-    let (begun, mut commands) = (cpu_time(), 0);
-    while cpu_time() - begun < TURN {
+    let (started_at, mut commands) = (cpu_time(), 0);
+    while cpu_time() - started_at < TURN {
         for _ in 0..(256 / window).max(1) {
             cluster.decide(window);
             commands += window;
         }
     }
-    (cpu_time() - begun).as_nanos() as f64 / commands as f64
+    (cpu_time() - started_at).as_nanos() as f64 / commands as f64
 }
 
 /// The median turn of each system. The systems take turns.

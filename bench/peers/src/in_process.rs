@@ -104,13 +104,14 @@ const CONTENDERS: [(&str, bool, Start); 10] = [
 /// Operations per second of a fresh cluster, in one turn.
 fn turn(start: Start, clients: usize) -> f64 {
     let mut cluster = start(clients);
-    let (mut each, mut took) = (1, cluster.run(1));
-    while took < TRIAL {
-        each *= 2;
-        took = cluster.run(each);
+    let (mut batch_size, mut elapsed) = (1, cluster.run(1));
+    while elapsed < TRIAL {
+        batch_size *= 2;
+        elapsed = cluster.run(batch_size);
     }
-    let each = (each as f64 * TURN.as_secs_f64() / took.as_secs_f64()).max(1.0) as u64;
-    (each * clients as u64) as f64 / cluster.run(each).as_secs_f64()
+    let batch_size =
+        (batch_size as f64 * TURN.as_secs_f64() / elapsed.as_secs_f64()).max(1.0) as u64;
+    (batch_size * clients as u64) as f64 / cluster.run(batch_size).as_secs_f64()
 }
 
 fn medians(clients: usize) -> Vec<f64> {

@@ -13,7 +13,7 @@ struct Command {
     _payload: [u8; PAYLOAD],
 }
 
-struct Three {
+struct ThreeNodes {
     nodes: Vec<OmniPaxos<Command, MemoryStorage<Command>>>,
     leader: usize,
     in_flight: Vec<Message<Command>>,
@@ -21,7 +21,7 @@ struct Three {
     read: [usize; 3],
 }
 
-impl Three {
+impl ThreeNodes {
     fn settle(&mut self) {
         loop {
             for node in &mut self.nodes {
@@ -38,7 +38,7 @@ impl Three {
     }
 }
 
-impl Cluster for Three {
+impl Cluster for ThreeNodes {
     fn decide(&mut self, window: usize) {
         for _ in 0..window {
             let command = Command {
@@ -75,7 +75,7 @@ pub(crate) fn start(batch: usize) -> Box<dyn Cluster> {
         };
         config.build(MemoryStorage::default()).expect("it is valid")
     };
-    let mut three = Three {
+    let mut three = ThreeNodes {
         nodes: (1..=3).map(node).collect(),
         leader: 0,
         in_flight: Vec::new(),

@@ -92,25 +92,25 @@ type Node = Raft<Types, Counter>;
 
 /// The entry of index i is the i-th: the first, of index 0, is the membership.
 #[derive(Default)]
-struct Kept {
+struct StoredLog {
     entries: Vec<Entry>,
     vote: Option<VoteOf<Types>>,
 }
 
 #[derive(Clone, Default)]
-struct Log(Arc<RwLock<Kept>>);
+struct Log(Arc<RwLock<StoredLog>>);
 
 impl Log {
-    fn kept(&self) -> RwLockReadGuard<'_, Kept> {
+    fn read_state(&self) -> RwLockReadGuard<'_, StoredLog> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn keep(&self) -> RwLockWriteGuard<'_, Kept> {
+    fn write_state(&self) -> RwLockWriteGuard<'_, StoredLog> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn within(&self, range: &impl RangeBounds<u64>) -> Vec<Entry> {
-        let kept = self.kept();
+    fn entries_in(&self, range: &impl RangeBounds<u64>) -> Vec<Entry> {
+        let store = self.read_state();
         let first = match range.start_bound() {
             Bound::Included(first) => *first,
             Bound::Excluded(before) => before + 1,
@@ -121,8 +121,8 @@ impl Log {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let end = end.min(kept.entries.len() as u64);
-        kept.entries[first.min(end) as usize..end as usize].to_vec()
+        let end = end.min(store.entries.len() as u64);
+        store.entries[first.min(end) as usize..end as usize].to_vec()
     }
 }
 
@@ -131,7 +131,7 @@ impl RaftLogReader<Types> for Log {
     where
         R: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend,
     {
-        Ok(self.within(&range))
+        Ok(self.entries_in(&range))
     }
 
     async fn entries_stream<R>(
@@ -141,11 +141,11 @@ impl RaftLogReader<Types> for Log {
     where
         R: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend,
     {
-        stream::iter(self.within(&range).into_iter().map(Ok))
+        stream::iter(self.entries_in(&range).into_iter().map(Ok))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        Ok(self.kept().vote)
+        Ok(self.read_state().vote)
     }
 }
 
@@ -157,7 +157,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let last_log_id = self.kept().entries.last().map(|entry| entry.log_id());
+        let last_log_id = self.read_state().entries.last().map(|entry| entry.log_id());
         Ok(LogState {
             last_purged_log_id: None,
             last_log_id,
@@ -165,7 +165,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        self.keep().vote = Some(*vote);
+        self.write_state().vote = Some(*vote);
         Ok(())
     }
 
@@ -173,14 +173,14 @@ impl RaftLogStorage<Types> for Log {
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
     {
-        self.keep().entries.extend(entries);
+        self.write_state().entries.extend(entries);
         flushed.io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let count = last.map_or(0, |last| last.index as usize + 1);
-        self.keep().entries.truncate(count);
+        self.write_state().entries.truncate(count);
         Ok(())
     }
 
@@ -253,7 +253,7 @@ impl RaftSnapshotBuilder<Types> for NoSnapshots {
 struct Directory(Arc<OnceLock<Vec<Node>>>);
 
 /// The connection to one node.
-struct Way {
+struct PeerConnection {
     directory: Directory,
     to: u64,
 }
@@ -264,7 +264,7 @@ fn lost(error: impl std::error::Error + 'static) -> RPCError<Types> {
     Unreachable::new(&error).into()
 }
 
-impl Way {
+impl PeerConnection {
     fn node(&self) -> Result<&Node, Unreachable<Types>> {
         let nodes = self.directory.0.get();
         nodes
@@ -274,17 +274,17 @@ impl Way {
 }
 
 impl RaftNetworkFactory<Types> for Directory {
-    type Network = Way;
+    type Network = PeerConnection;
 
-    async fn new_client(&mut self, to: u64, (): &()) -> Way {
-        Way {
+    async fn new_client(&mut self, to: u64, (): &()) -> PeerConnection {
+        PeerConnection {
             directory: self.clone(),
             to,
         }
     }
 }
 
-impl RaftNetworkV2<Types> for Way {
+impl RaftNetworkV2<Types> for PeerConnection {
     type SnapshotData = ();
 
     async fn append_entries(
@@ -404,8 +404,8 @@ async fn elect(nodes: &[Node]) {
     first.await.expect("it is new");
     for node in nodes {
         let node = node.wait(TIMEOUT);
-        let led = node.applied_index_at_least(Some(1), "the leader's first entry");
-        led.await.expect("it is elected");
+        let elected = node.applied_index_at_least(Some(1), "the leader's first entry");
+        elected.await.expect("it is elected");
     }
 }
 
@@ -413,7 +413,7 @@ impl Clients for OpenRaft {
     fn run(&mut self, operations: u64) -> Duration {
         let leader = self.nodes[0].clone();
         let clients = self.clients;
-        let took = self.callers.block_on(async move {
+        let elapsed = self.callers.block_on(async move {
             let start = Instant::now();
             let mut tasks = JoinSet::new();
             for _ in 0..clients {
@@ -429,7 +429,7 @@ impl Clients for OpenRaft {
             start.elapsed()
         });
         self.written += operations * clients as u64;
-        took
+        elapsed
     }
 }
 
@@ -442,9 +442,9 @@ impl Drop for OpenRaft {
                 let waiting = node.wait(TIMEOUT);
                 let all = waiting.applied_index_at_least(Some(1 + written), "all");
                 all.await.expect("they arrive");
-                let counted =
+                let applied_commands =
                     node.with_state_machine(|counter| Box::pin(async { counter.commands }));
-                assert_eq!(counted.await.expect("it runs"), written);
+                assert_eq!(applied_commands.await.expect("it runs"), written);
             }
             for node in &self.nodes {
                 node.shutdown().await.expect("it ends");

@@ -10,7 +10,7 @@ use raft_rs::{
 };
 use slog::{Discard, Logger, o};
 
-struct Three {
+struct ThreeNodes {
     nodes: Vec<RawNode<MemStorage>>,
     in_flight: Vec<Message>,
     decided: [u64; 3],
@@ -25,7 +25,7 @@ fn commands(entries: &[Entry]) -> u64 {
         .count() as u64
 }
 
-impl Three {
+impl ThreeNodes {
     /// `RawNode::propose` sends the same message, with a single entry.
     fn propose(&mut self, commands: usize) {
         let entry = || Entry {
@@ -43,14 +43,14 @@ impl Three {
     }
 
     /// One round of a node's ready loop. Returns whether there was anything to do.
-    fn ready(&mut self, place: usize) -> bool {
-        let node = &mut self.nodes[place];
+    fn ready(&mut self, node_index: usize) -> bool {
+        let node = &mut self.nodes[node_index];
         if !node.has_ready() {
             return false;
         }
         let mut ready = node.ready();
         self.in_flight.extend(ready.take_messages());
-        self.decided[place] += commands(&ready.take_committed_entries());
+        self.decided[node_index] += commands(&ready.take_committed_entries());
         if !ready.entries().is_empty() {
             let stored = node.store().wl().append(ready.entries());
             stored.expect("memory takes everything");
@@ -64,14 +64,14 @@ impl Three {
             node.store().wl().mut_hard_state().set_commit(commit);
         }
         self.in_flight.extend(light.take_messages());
-        self.decided[place] += commands(&light.take_committed_entries());
+        self.decided[node_index] += commands(&light.take_committed_entries());
         node.advance_apply();
         true
     }
 
     fn settle(&mut self) {
         loop {
-            let busy = (0..3).fold(false, |busy, place| self.ready(place) || busy);
+            let busy = (0..3).fold(false, |busy, node_index| self.ready(node_index) || busy);
             if !busy && self.in_flight.is_empty() {
                 return;
             }
@@ -83,7 +83,7 @@ impl Three {
     }
 }
 
-impl Cluster for Three {
+impl Cluster for ThreeNodes {
     fn decide(&mut self, window: usize) {
         let before = self.decided;
         if self.batched {
@@ -118,7 +118,7 @@ pub(crate) fn start(batched: bool) -> Box<dyn Cluster> {
         let storage = MemStorage::new_with_conf_state((vec![1, 2, 3], Vec::new()));
         RawNode::new(&config, storage, &logger).expect("it is valid")
     };
-    let mut three = Three {
+    let mut three = ThreeNodes {
         nodes: (1..=3).map(node).collect(),
         in_flight: Vec::new(),
         decided: [0; 3],

@@ -20,7 +20,7 @@ const WARM_UP: Duration = Duration::from_millis(700);
 /// wait counts.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients on one connection, as in etcd's own published benchmarks.
-const SHARING: u32 = 10;
+const CLIENTS_PER_CONNECTION: u32 = 10;
 /// Seed of the operations, and of the moments at which they are due.
 const SEED: u64 = 7;
 
@@ -60,13 +60,13 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
     let rate = (load.rate > 0.0).then_some(load.rate);
     let nodes = load.members.len() as u32;
     // As for our nodes, count the operations that ended while CPU time was measured.
-    let ended = measured.throughput_ops * load.seconds;
+    let completed = measured.throughput_ops * load.seconds;
     let mut evidence = Evidence::of(&measured, load.clients, rate);
     evidence.rate = rate.and_then(|_| missed_rate(&measured, load.seconds));
     evidence.load = Some((nodes + 1, cores()));
     let mut verdict = judge(&evidence);
-    if let Some(nothing) = nothing_done(&measured.counts) {
-        verdict.refuse(nothing);
+    if let Some(reason) = nothing_done(&measured.counts) {
+        verdict.refuse(reason);
     }
     let mut run = model::Run::default();
     run.algorithm.clone_from(&load.system);
@@ -89,7 +89,7 @@ fn run(load: &Load, workload: &Workload, measured: Measured, cpu: Duration) -> m
     run.per_operation = model::PerOperation::UNKNOWN;
     // Zero means that no member was named, or that the kernel does not report it.
     if !cpu.is_zero() {
-        run.per_operation.cpu_us = cpu.as_secs_f64() * 1e6 / ended;
+        run.per_operation.cpu_us = cpu.as_secs_f64() * 1e6 / completed;
     }
     run.rss_bytes_max = resident_bytes_max(&load.members).unwrap_or(0);
     run.verdict = verdict;
@@ -117,13 +117,13 @@ fn cpu_time(members: &[u32]) -> Duration {
 
 /// The peak resident memory of the member that took most, as of our nodes. It includes the pages of its database, which etcd maps.
 fn resident_bytes_max(members: &[u32]) -> Option<u64> {
-    members.iter().try_fold(0, |most: u64, process| {
+    members.iter().try_fold(0, |highest: u64, process| {
         let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
         let peak = status
             .lines()
             .find_map(|line| line.strip_prefix("VmHWM:"))?;
         let kib: u64 = peak.split_whitespace().next()?.parse().ok()?;
-        Some(most.max(kib << 10))
+        Some(highest.max(kib << 10))
     })
 }
 
@@ -132,12 +132,12 @@ struct Shared {
     window: Window,
     records: RecordShards,
     /// When the run began, warm-up included.
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Shared {
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Does one operation, and records it.
@@ -150,14 +150,14 @@ impl Shared {
     ) {
         let started = self.now();
         connection.put(key, value).await;
-        let begun = Begun {
+        let pending = Begun {
             client,
             intended,
             started,
             kind: Kind::Write,
             operation: None,
         };
-        self.records.end(begun, self.now(), Outcome::Done, None);
+        self.records.end(pending, self.now(), Outcome::Done, None);
     }
 }
 
@@ -172,7 +172,7 @@ fn next(operations: &mut Operations) -> (Bytes, Bytes) {
 /// Figures of the puts, and the members' CPU time meanwhile.
 async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     let mut connections = Vec::new();
-    for _ in 0..load.clients.div_ceil(SHARING) {
+    for _ in 0..load.clients.div_ceil(CLIENTS_PER_CONNECTION) {
         connections.push(Connection::open(&load.system, &load.endpoint).await);
     }
     connections[0].create_keys(workload.keys).await;
@@ -184,7 +184,7 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
     let shared = Arc::new(Shared {
         window,
         records: RecordShards::new(window, false, cores() as usize),
-        began: Instant::now(),
+        started_at: Instant::now(),
     });
     let operations = |client| workload.client(client).expect("a workload for clients");
     let mut tasks = JoinSet::new();
@@ -208,9 +208,9 @@ async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
             ));
         }
     }
-    tokio::time::sleep_until(shared.began + WARM_UP).await;
+    tokio::time::sleep_until(shared.started_at + WARM_UP).await;
     let before = cpu_time(&load.members);
-    tokio::time::sleep_until(shared.began + window.end()).await;
+    tokio::time::sleep_until(shared.started_at + window.end()).await;
     let cpu = cpu_time(&load.members) - before;
     tasks.join_all().await;
     let shared = Arc::into_inner(shared).expect("every client has ended");
@@ -235,7 +235,7 @@ async fn at_rate(
     let pace_maker = tokio::task::spawn_blocking(move || {
         let mut puts = JoinSet::new();
         let end = shared.window.end();
-        for (number, intended) in schedule.take_while(|moment| *moment < end).enumerate() {
+        for (number, intended) in schedule.take_while(|time| *time < end).enumerate() {
             thread::sleep(intended.saturating_sub(shared.now()));
             let client = number as u32 % clients;
             shared.records.issue(client, intended);
@@ -247,8 +247,8 @@ async fn at_rate(
             let put = async move {
                 let _client = match free.try_acquire() {
                     Ok(permit) => {
-                        let by = shared.now().saturating_sub(intended);
-                        shared.records.late(client, intended, by);
+                        let lateness = shared.now().saturating_sub(intended);
+                        shared.records.late(client, intended, lateness);
                         permit
                     }
                     // All are busy, which is not the clients' fault.

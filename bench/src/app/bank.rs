@@ -24,9 +24,9 @@ pub fn body(operation: &Operation) -> Bytes {
 
 /// Classifies a response. An abort is a valid result, but not a completed operation.
 #[must_use]
-pub fn outcome(answer: &Answer) -> Outcome {
-    let Answer::Done(body) = answer else {
-        return super::kv::outcome(answer);
+pub fn outcome(response: &Answer) -> Outcome {
+    let Answer::Done(body) = response else {
+        return super::kv::outcome(response);
     };
     match bank::Outcome::decode(body.clone()) {
         Ok(bank::Outcome::Aborted { .. }) => Outcome::Aborted,
@@ -38,8 +38,8 @@ pub fn outcome(answer: &Answer) -> Outcome {
 
 /// Whether a transfer aborted without a lock conflict, because a node did not respond or lost it.
 #[must_use]
-pub fn is_interrupted(answer: &Answer) -> bool {
-    let Answer::Done(body) = answer else {
+pub fn is_interrupted(response: &Answer) -> bool {
+    let Answer::Done(body) = response else {
         return false;
     };
     match bank::Outcome::decode(body.clone()) {

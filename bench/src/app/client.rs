@@ -100,10 +100,10 @@ impl Client {
 
     /// Classifies a response.
     #[must_use]
-    pub fn outcome(&self, answer: &Answer) -> Outcome {
+    pub fn outcome(&self, response: &Answer) -> Outcome {
         match self.contract {
-            Contract::Register | Contract::ReplicatedLog => kv::outcome(answer),
-            Contract::AtomicCommit => bank::outcome(answer),
+            Contract::Register | Contract::ReplicatedLog => kv::outcome(response),
+            Contract::AtomicCommit => bank::outcome(response),
         }
     }
 

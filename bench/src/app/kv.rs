@@ -16,8 +16,8 @@ pub fn key(number: u64) -> Bytes {
 /// Classifies a response. A result of *mismatch* counts as done, because the operation was
 /// executed.
 #[must_use]
-pub fn outcome(answer: &Answer) -> Outcome {
-    match answer {
+pub fn outcome(response: &Answer) -> Outcome {
+    match response {
         Answer::Done(_) => Outcome::Done,
         Answer::Refused(Refusal::Aborted) => Outcome::Aborted,
         // The operation may have been executed before the session expired.
@@ -28,8 +28,8 @@ pub fn outcome(answer: &Answer) -> Outcome {
 
 /// The result in a response; `None` if it has none, or it cannot be decoded.
 #[must_use]
-pub fn result(answer: &Answer) -> Option<kv::Outcome> {
-    let Answer::Done(body) = answer else {
+pub fn result(response: &Answer) -> Option<kv::Outcome> {
+    let Answer::Done(body) = response else {
         return None;
     };
     consensus_core::Wire::decode(body.clone()).ok()

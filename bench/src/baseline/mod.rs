@@ -74,21 +74,21 @@ impl Baseline {
 /// If the log cannot be created.
 pub fn gateway(baseline: Baseline, directory: &Path) -> Result<Floor, BaselineError> {
     Ok(Floor(match baseline {
-        Baseline::Echo => Behind::Nothing,
-        Baseline::Unreplicated => Behind::Store(Store::in_memory()),
-        Baseline::UnreplicatedSync => Behind::Store(Store::on_disk(directory)?),
+        Baseline::Echo => Backend::Nothing,
+        Baseline::Unreplicated => Backend::Store(Store::in_memory()),
+        Baseline::UnreplicatedSync => Backend::Store(Store::on_disk(directory)?),
     }))
 }
 
 /// Serves a baseline on an endpoint. Status requests get the same fields as from a protocol node.
 pub fn serve(endpoint: &Endpoint, floor: Floor) {
     let floor = Arc::new(floor);
-    let (asked, stats) = (Arc::clone(&floor), endpoint.stats());
+    let (status_source, stats) = (Arc::clone(&floor), endpoint.stats());
     endpoint.serve(Shared(floor), move || {
         serde_json::json!({
             // A single node is always the leader.
             "leader": 1,
-            "counts": { "syncs": asked.syncs() },
+            "counts": { "syncs": status_source.syncs() },
             "transport": stats.all(),
         })
         .to_string()
@@ -111,10 +111,10 @@ impl Gateway for Shared {
 
 /// A gateway to a baseline.
 #[derive(Debug)]
-pub struct Floor(Behind);
+pub struct Floor(Backend);
 
 #[derive(Debug)]
-enum Behind {
+enum Backend {
     Nothing,
     Store(Store),
 }
@@ -124,8 +124,8 @@ impl Floor {
     #[must_use]
     pub fn syncs(&self) -> u64 {
         match &self.0 {
-            Behind::Nothing => 0,
-            Behind::Store(store) => store.syncs(),
+            Backend::Nothing => 0,
+            Backend::Store(store) => store.syncs(),
         }
     }
 }
@@ -133,10 +133,10 @@ impl Floor {
 impl Gateway for Floor {
     async fn call(&self, _client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
         match &self.0 {
-            Behind::Nothing => Answer::Done(body),
+            Backend::Nothing => Answer::Done(body),
             // There are no sessions to open: no call is ever retried here.
-            Behind::Store(_) if sequence == Sequence(0) => Answer::Done(Bytes::new()),
-            Behind::Store(store) => store.call(&body).await,
+            Backend::Store(_) if sequence == Sequence(0) => Answer::Done(Bytes::new()),
+            Backend::Store(store) => store.call(&body).await,
         }
     }
 }

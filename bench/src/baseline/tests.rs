@@ -1,11 +1,11 @@
 use super::*;
 use consensus_core::kv::{Operation, Outcome, encode};
 
-async fn ask(floor: &Floor, sequence: u64, operation: &Operation) -> Option<Outcome> {
-    let answer = floor
+async fn execute(floor: &Floor, sequence: u64, operation: &Operation) -> Option<Outcome> {
+    let response = floor
         .call(ClientId(1), Sequence(sequence), encode(operation))
         .await;
-    crate::app::kv::result(&answer)
+    crate::app::kv::result(&response)
 }
 
 fn put(value: &'static [u8]) -> Operation {
@@ -21,12 +21,12 @@ async fn every_store_returns_the_written_value() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join(baseline.name());
         let floor = gateway(baseline, &directory).unwrap();
-        let written = ask(&floor, 1, &put(b"v")).await.unwrap();
+        let written = execute(&floor, 1, &put(b"v")).await.unwrap();
         assert!(
             matches!(written, Outcome::Written { position: 1, .. }),
             "{written:?}"
         );
-        let read = ask(
+        let read = execute(
             &floor,
             2,
             &Operation::Get {
@@ -52,7 +52,7 @@ async fn durable_store_responds_only_after_a_sync() {
     let mut calls = tokio::task::JoinSet::new();
     for sequence in 1..=100 {
         let floor = Arc::clone(&floor);
-        calls.spawn(async move { ask(&floor, sequence, &put(b"v")).await });
+        calls.spawn(async move { execute(&floor, sequence, &put(b"v")).await });
     }
     assert!(calls.join_all().await.iter().all(Option::is_some));
     drop(floor);
@@ -60,14 +60,15 @@ async fn durable_store_responds_only_after_a_sync() {
         cluster: consensus_core::ClusterId(0),
         node: consensus_core::NodeId(1),
     };
-    let opened = wal::Wal::open(&directory, identity, wal::Options::default(), Deaf).unwrap();
+    let opened =
+        wal::Wal::open(&directory, identity, wal::Options::default(), NoopObserver).unwrap();
     assert_eq!(opened.records.len(), 100);
     drop(opened);
 }
 
-struct Deaf;
+struct NoopObserver;
 
-impl consensus_core::storage::Completion for Deaf {
+impl consensus_core::storage::Completion for NoopObserver {
     fn durable(&self, _: consensus_core::GroupId, _: consensus_core::Lsn) {}
     fn failed(&self, _: consensus_core::storage::DiskFailure) {}
     fn full(&self, _: bool) {}

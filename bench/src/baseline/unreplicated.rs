@@ -20,13 +20,13 @@ use tokio::sync::oneshot;
 
 const GROUP: GroupId = GroupId(0);
 /// The number of records kept in the log. Nothing is recovered from it; this only bounds its size.
-const KEEP: u64 = 65_536;
+const RETAINED_RECORDS: u64 = 65_536;
 
 /// A key-value store, with or without a log.
 #[derive(Debug)]
 pub(super) struct Store {
     state: Mutex<State>,
-    disk: Arc<Waiting>,
+    disk: Arc<SyncWaiters>,
 }
 
 struct State {
@@ -54,13 +54,13 @@ impl Store {
             node: NodeId(1),
         };
         wal::format(directory, identity)?;
-        let disk = Arc::<Waiting>::default();
+        let disk = Arc::<SyncWaiters>::default();
         let completion = Notifier(Arc::clone(&disk));
         let opened = Wal::open(directory, identity, wal::Options::default(), completion)?;
         Ok(Self::new(Some(opened.wal), disk))
     }
 
-    fn new(log: Option<Wal>, disk: Arc<Waiting>) -> Self {
+    fn new(log: Option<Wal>, disk: Arc<SyncWaiters>) -> Self {
         let state = State {
             machine: KeyValue::default(),
             applied: Index::ZERO,
@@ -118,7 +118,7 @@ impl State {
             append.push(|bytes| bytes.extend_from_slice(body));
             append.forced = true;
             log.append(append);
-            if lsn.0.is_multiple_of(KEEP) {
+            if lsn.0.is_multiple_of(RETAINED_RECORDS) {
                 log.release(GROUP, lsn);
             }
         }
@@ -130,7 +130,7 @@ impl State {
 
 /// Callers that wait for the disk, in the order of the log.
 #[derive(Debug, Default)]
-struct Waiting(Mutex<Queue>);
+struct SyncWaiters(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -140,22 +140,22 @@ struct Queue {
     callers: VecDeque<(u64, oneshot::Sender<()>)>,
 }
 
-impl Waiting {
+impl SyncWaiters {
     /// A receiver that resolves once `index` is durable; `None` if it already is.
     fn reached(&self, index: Index) -> Option<oneshot::Receiver<()>> {
         let mut queue = lock(&self.0);
         if index.0 <= queue.durable {
             return None;
         }
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         if !queue.failed {
-            queue.callers.push_back((index.0, tell));
+            queue.callers.push_back((index.0, sender));
         }
-        Some(told)
+        Some(receiver)
     }
 }
 
-struct Notifier(Arc<Waiting>);
+struct Notifier(Arc<SyncWaiters>);
 
 impl Completion for Notifier {
     fn durable(&self, _group: GroupId, lsn: Lsn) {
@@ -165,9 +165,9 @@ impl Completion for Notifier {
         let covered = queue.callers.partition_point(|(index, _)| *index <= lsn.0);
         let callers: Vec<_> = queue.callers.drain(..covered).collect();
         drop(queue);
-        for (_, tell) in callers {
+        for (_, sender) in callers {
             // The caller may have given up.
-            let _ = tell.send(());
+            let _ = sender.send(());
         }
     }
 

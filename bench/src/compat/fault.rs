@@ -32,40 +32,42 @@ pub struct FaultReport {
     pub detail: Option<String>,
 }
 
-const BEGINNING: &str = "planned for ";
+const PREFIX: &str = "planned for ";
 const END: &str = " s";
-const BETWEEN: &str = "; ";
-const SERVED: &str = "the nodes served again after ";
+const SEPARATOR: &str = "; ";
+const RECOVERY_PREFIX: &str = "the nodes served again after ";
 const SERVED_END: &str = " ms";
 
 /// A detail without the time until the nodes served again, and that time.
 fn split_served(detail: &str) -> Option<(Option<&str>, f64)> {
-    let (rest, ms) = detail.strip_suffix(SERVED_END)?.rsplit_once(SERVED)?;
-    Some((rest.strip_suffix(BETWEEN), ms.parse().ok()?))
+    let (rest, ms) = detail
+        .strip_suffix(SERVED_END)?
+        .rsplit_once(RECOVERY_PREFIX)?;
+    Some((rest.strip_suffix(SEPARATOR), ms.parse().ok()?))
 }
 
 /// The reverse of [`split_served`].
 fn with_served(rest: Option<&str>, ms: f64) -> String {
-    let rest = rest.map_or_else(String::new, |rest| format!("{rest}{BETWEEN}"));
-    format!("{rest}{SERVED}{ms}{SERVED_END}")
+    let rest = rest.map_or_else(String::new, |rest| format!("{rest}{SEPARATOR}"));
+    format!("{rest}{RECOVERY_PREFIX}{ms}{SERVED_END}")
 }
 
 /// The moment in a detail, and the text after it.
 fn split(detail: &str) -> Option<(f64, Option<&str>)> {
-    let (first, rest) = match detail.split_once(BETWEEN) {
+    let (first, rest) = match detail.split_once(SEPARATOR) {
         Some((first, rest)) => (first, Some(rest)),
         None => (detail, None),
     };
-    let seconds = first.strip_prefix(BEGINNING)?.strip_suffix(END)?;
+    let seconds = first.strip_prefix(PREFIX)?.strip_suffix(END)?;
     Some((seconds.parse().ok()?, rest))
 }
 
 /// The reverse of [`split`].
 fn joined(seconds: f64, rest: Option<&str>) -> String {
-    let first = format!("{BEGINNING}{seconds}{END}");
+    let first = format!("{PREFIX}{seconds}{END}");
     match rest {
         None => first,
-        Some(rest) => format!("{first}{BETWEEN}{rest}"),
+        Some(rest) => format!("{first}{SEPARATOR}{rest}"),
     }
 }
 
@@ -85,7 +87,10 @@ impl FaultReport {
     /// previous one is still in progress. `None` in reports of older releases.
     #[must_use]
     pub fn planned_s(&self) -> Option<f64> {
-        self.detail.as_deref().and_then(split).map(|(at, _)| at)
+        self.detail
+            .as_deref()
+            .and_then(split)
+            .map(|(planned_s, _)| planned_s)
     }
 
     /// Milliseconds from the fault until a probe at any node succeeded. Present only when the
@@ -125,7 +130,7 @@ impl From<FaultReport> for model::FaultReport {
             None => (detail, None),
         };
         let (planned_s, detail) = match detail.and_then(split) {
-            Some((at, rest)) => (Some(at), rest),
+            Some((planned, rest)) => (Some(planned), rest),
             None => (None, detail),
         };
         let mut new = Self {

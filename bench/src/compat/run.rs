@@ -299,15 +299,15 @@ impl From<model::Run> for Run {
     }
 }
 
-const BEGINNING: &str = "idle: all nodes together use ";
+const IDLE_PREFIX: &str = "idle: all nodes together use ";
 const END: &str = " % of a core";
 
 fn remark(cores: f64) -> String {
-    format!("{BEGINNING}{:.2}{END}", cores * 100.0)
+    format!("{IDLE_PREFIX}{:.2}{END}", cores * 100.0)
 }
 
 fn cores(remark: &str) -> Option<f64> {
-    let percent = remark.strip_prefix(BEGINNING)?.strip_suffix(END)?;
+    let percent = remark.strip_prefix(IDLE_PREFIX)?.strip_suffix(END)?;
     let hundredths = (percent.parse::<f64>().ok()? * 100.0).round();
     Some(hundredths / 10_000.0)
 }
@@ -425,25 +425,25 @@ impl Setting {
 }
 
 impl Split {
-    /// The text for [`Run::placement`] of a run whose nodes and clients ran at `place`.
+    /// The text for [`Run::placement`] of a run whose nodes and clients ran at `location`.
     #[must_use]
     #[deprecated(note = "use `report::model::Run::split`")]
-    pub fn at(self, place: &str) -> String {
+    pub fn at(self, location: &str) -> String {
         match self {
-            Self::Whole => place.to_owned(),
-            split => format!("{place}, {split}"),
+            Self::Whole => location.to_owned(),
+            split => format!("{location}, {split}"),
         }
     }
 
     /// The inverse of [`at`](Self::at).
     fn of(placement: &str) -> (&str, Self) {
         let split = || {
-            let (place, last) = placement.rsplit_once(", ")?;
-            let (count, what) = last.split_once(' ')?;
+            let (location, last) = placement.rsplit_once(", ")?;
+            let (count, unit) = last.split_once(' ')?;
             let count = count.parse().ok()?;
-            match what {
-                "groups" => Some((place, Self::Groups(count))),
-                "shards" => Some((place, Self::Shards(count))),
+            match unit {
+                "groups" => Some((location, Self::Groups(count))),
+                "shards" => Some((location, Self::Shards(count))),
                 _ => None,
             }
         };
@@ -458,8 +458,8 @@ mod tests {
     #[test]
     fn a_placement_is_read_as_it_was_written() {
         for split in [Split::Whole, Split::Groups(48), Split::Shards(1)] {
-            for place in ["same host", "nodes on 10.0.0.1, 10.0.0.2"] {
-                assert_eq!(Split::of(&split.at(place)), (place, split));
+            for location in ["same host", "nodes on 10.0.0.1, 10.0.0.2"] {
+                assert_eq!(Split::of(&split.at(location)), (location, split));
             }
         }
     }

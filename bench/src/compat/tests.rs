@@ -41,7 +41,7 @@ fn details_are_ordinary_fields_of_the_file() {
 
 #[test]
 fn runs_with_other_options_or_locations_are_not_repetitions() {
-    let with = |change: fn(&mut Details)| {
+    let run_with = |change: fn(&mut Details)| {
         let (mut run, mut details) = (sample(), Details::default());
         change(&mut details);
         run.set_details(&details);
@@ -49,12 +49,12 @@ fn runs_with_other_options_or_locations_are_not_repetitions() {
         let report = model::Report::new(String::new(), model::Environment::default(), runs);
         report.to_text().contains("in brackets")
     };
-    assert!(with(|details| details.retries = Some(2.0)));
-    assert!(!with(|details| {
+    assert!(run_with(|details| details.retries = Some(2.0)));
+    assert!(!run_with(|details| {
         details.options.insert("reads".into(), "lease".into());
     }));
-    assert!(!with(|details| details.sites.push(Site::default())));
-    assert!(!with(|details| details.regions.push("ireland".into())));
+    assert!(!run_with(|details| details.sites.push(Site::default())));
+    assert!(!run_with(|details| details.regions.push("ireland".into())));
 }
 
 #[test]

@@ -109,19 +109,19 @@ pub struct Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let word = |outcome: &Outcome| match outcome {
+        let outcome_name = |outcome: &Outcome| match outcome {
             Outcome::Commit => "commit",
             Outcome::Abort => "abort",
         };
         let ms = self.blocked.as_secs_f64() * 1000.0;
         match &self.ending {
-            Ending::Ended(outcome) => write!(f, "{} after {ms:.1} ms", word(outcome)),
+            Ending::Ended(outcome) => write!(f, "{} after {ms:.1} ms", outcome_name(outcome)),
             Ending::Blocked(outcome) => {
                 write!(
                     f,
                     "blocks, {} hold locks; then {}",
                     self.locks,
-                    word(outcome)
+                    outcome_name(outcome)
                 )
             }
             Ending::Diverged => f.write_str("diverges"),
@@ -152,9 +152,9 @@ pub const PROTOCOLS: [&str; 4] = [
 struct Script<O> {
     nodes: usize,
     options: O,
-    ask: &'static str,
+    prepare_message: &'static str,
     pre: Option<&'static str>,
-    tell: &'static str,
+    decision_message: &'static str,
 }
 
 /// Measures all rows: every step without a partition, then with one.
@@ -172,9 +172,9 @@ pub fn rows() -> Result<Vec<Row>, String> {
                     coordinator: Some(NodeId(4)),
                     ..Default::default()
                 },
-                ask: "CanCommit",
+                prepare_message: "CanCommit",
                 pre: Some("PreCommit"),
-                tell: "DoCommit",
+                decision_message: "DoCommit",
             };
             let two = Script {
                 nodes: 4,
@@ -182,9 +182,9 @@ pub fn rows() -> Result<Vec<Row>, String> {
                     coordinator: Some(NodeId(4)),
                     ..Default::default()
                 },
-                ask: "Prepare",
+                prepare_message: "Prepare",
                 pre: None,
-                tell: "Decision",
+                decision_message: "Decision",
             };
             let replicated = Script {
                 nodes: 6,
@@ -192,9 +192,9 @@ pub fn rows() -> Result<Vec<Row>, String> {
                     replicas: Some(3),
                     ..Default::default()
                 },
-                ask: two.ask,
+                prepare_message: two.prepare_message,
                 pre: None,
-                tell: two.tell,
+                decision_message: two.decision_message,
             };
             let cells = [
                 cell::<TwoPhase>(&two, step, partition),
@@ -235,12 +235,12 @@ pub fn render(rows: &[Row]) -> String {
 }
 
 /// One run.
-struct Killing<A: Algorithm> {
+struct KillTrial<A: Algorithm> {
     world: World<A>,
     coordinator: NodeId,
     /// When each participant voted yes, and when it received the outcome.
     voted: SortedMap<NodeId, Time>,
-    told: SortedMap<NodeId, (Time, Outcome)>,
+    outcomes: SortedMap<NodeId, (Time, Outcome)>,
     diverged: bool,
     /// Messages sent of each kind before the transaction.
     before: SortedMap<&'static str, u64>,
@@ -265,18 +265,18 @@ where
     let world = laboratory.world::<A>()?;
     let leader = world.protocol(NodeId(4)).and_then(A::leader);
     let coordinator = leader.ok_or("nobody coordinates")?;
-    let mut run = Killing {
+    let mut run = KillTrial {
         world,
         coordinator,
         voted: SortedMap::new(),
-        told: SortedMap::new(),
+        outcomes: SortedMap::new(),
         diverged: false,
         before: SortedMap::new(),
     };
     run.warm_up(script)?;
     run.go_to(script, step)?;
     let killed = run.world.now();
-    run.world.crash(place(coordinator), None);
+    run.world.crash(index_of(coordinator), None);
     if partition {
         run.part(true);
     }
@@ -284,7 +284,7 @@ where
     let locks = run.locks();
     let blocked = match locks {
         0 => {
-            let last = run.told.values().map(|(at, _)| *at).max();
+            let last = run.outcomes.values().map(|(time, _)| *time).max();
             last.unwrap_or(killed).since(killed)
         }
         _ => WATCHED,
@@ -294,19 +294,19 @@ where
     run.cut(false, &PARTICIPANTS);
     run.start()?;
     run.until(killed + WATCHED * 2)?;
-    let ending = run.ending(locks)?;
+    let final_state = run.final_state(locks)?;
     Ok(Some(Cell {
-        ending,
+        ending: final_state,
         blocked,
         locks,
     }))
 }
 
-const fn place(node: NodeId) -> usize {
+const fn index_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-impl<A> Killing<A>
+impl<A> KillTrial<A>
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
@@ -314,13 +314,13 @@ where
     fn warm_up(&mut self, script: &Script<A::Options>) -> Result<(), String> {
         self.begin(Token(1))?;
         self.until(self.world.now() + SETTLE)?;
-        (self.voted, self.told) = Default::default();
+        (self.voted, self.outcomes) = Default::default();
         let kinds = [
-            Some(script.ask),
+            Some(script.prepare_message),
             Some("Vote"),
             script.pre,
             Some("Attempted"),
-            Some(script.tell),
+            Some(script.decision_message),
         ];
         let sent = |kind: &'static str| (kind, self.world.sent_of(kind));
         self.before = kinds.into_iter().flatten().map(sent).collect();
@@ -339,7 +339,7 @@ where
             self.cut(true, &OTHERS);
         }
         self.begin(Token(2))?;
-        self.after(script.ask, 1)?;
+        self.after(script.prepare_message, 1)?;
         if matches!(step, Step::OneAsked | Step::AllAsked) {
             return Ok(());
         }
@@ -362,11 +362,11 @@ where
             step if step.is_broken() => self.cut(true, &OTHERS),
             _ => {}
         }
-        self.after(script.tell, 1)
+        self.after(script.decision_message, 1)
     }
 
-    fn cut(&mut self, cut: bool, whom: &[NodeId]) {
-        for node in whom {
+    fn cut(&mut self, cut: bool, peers: &[NodeId]) {
+        for node in peers {
             match cut {
                 true => self.world.cut(self.coordinator, *node),
                 false => self.world.mend(self.coordinator, *node),
@@ -375,11 +375,11 @@ where
     }
 
     /// Partitions the first participant from all other nodes, or reconnects it.
-    fn part(&mut self, parted: bool) {
+    fn part(&mut self, is_partitioned: bool) {
         let first = PARTICIPANTS[0];
         for node in (2..=6).map(NodeId) {
             for (from, to) in [(first, node), (node, first)] {
-                match parted {
+                match is_partitioned {
                     true => self.world.cut(from, to),
                     false => self.world.mend(from, to),
                 }
@@ -388,7 +388,7 @@ where
     }
 
     fn start(&mut self) -> Result<(), String> {
-        let started = self.world.start(place(self.coordinator));
+        let started = self.world.start(index_of(self.coordinator));
         self.judge(started.map(drop))
     }
 
@@ -404,21 +404,21 @@ where
     }
 
     fn input(&mut self, node: NodeId, request: Request) -> Result<(), String> {
-        let input = self.world.input(place(node), Input::Request(request));
+        let input = self.world.input(index_of(node), Input::Request(request));
         self.judge(input.map(drop))?;
-        self.hear()
+        self.run_participants()
     }
 
     /// Plays the participants, which vote yes and apply each outcome immediately.
-    fn hear(&mut self) -> Result<(), String> {
+    fn run_participants(&mut self) -> Result<(), String> {
         loop {
-            let told = self.world.take_told();
-            if told.is_empty() {
+            let events = self.world.take_told();
+            if events.is_empty() {
                 return Ok(());
             }
             let now = self.world.now();
-            for (node, event) in told {
-                let kept = Kept::Resource;
+            for (node, event) in events {
+                let prepared_storage = Kept::Resource;
                 let request = match event {
                     Event::Prepare { transaction, work } => {
                         self.voted.insert(node, now);
@@ -426,16 +426,22 @@ where
                         Request::Vote { transaction, vote }
                     }
                     Event::Commit { transaction, .. } => {
-                        self.told.entry(node).or_insert((now, Outcome::Commit));
-                        Request::Done { transaction, kept }
+                        self.outcomes.entry(node).or_insert((now, Outcome::Commit));
+                        Request::Done {
+                            transaction,
+                            kept: prepared_storage,
+                        }
                     }
                     Event::Abort { transaction } => {
-                        self.told.entry(node).or_insert((now, Outcome::Abort));
-                        Request::Done { transaction, kept }
+                        self.outcomes.entry(node).or_insert((now, Outcome::Abort));
+                        Request::Done {
+                            transaction,
+                            kept: prepared_storage,
+                        }
                     }
                     _ => continue,
                 };
-                let input = self.world.input(place(node), Input::Request(request));
+                let input = self.world.input(index_of(node), Input::Request(request));
                 self.judge(input.map(drop))?;
             }
         }
@@ -445,7 +451,7 @@ where
         let stepped = self.world.step();
         let idle = matches!(stepped, Ok(Progress::Idle));
         self.judge(stepped.map(drop))?;
-        self.hear()?;
+        self.run_participants()?;
         Ok(!idle && !self.diverged)
     }
 
@@ -471,12 +477,12 @@ where
         let open = self
             .voted
             .keys()
-            .filter(|node| !self.told.contains_key(node));
+            .filter(|node| !self.outcomes.contains_key(node));
         open.count()
     }
 
-    fn ending(&self, locks: usize) -> Result<Ending, String> {
-        let mut outcomes = self.told.values().map(|(_, outcome)| *outcome);
+    fn final_state(&self, locks: usize) -> Result<Ending, String> {
+        let mut outcomes = self.outcomes.values().map(|(_, outcome)| *outcome);
         let Some(first) = outcomes.next() else {
             return Err(format!("{}: no node learned an outcome", A::NAME));
         };

@@ -41,15 +41,15 @@ pub fn survived<A: Algorithm>(nodes: u16, options: &A::Options) -> Result<u16, S
 }
 
 fn commits<A: Algorithm>(nodes: u16, down: u16, options: &A::Options) -> Result<bool, String> {
-    let mut cluster = Cluster::<A>::settled(nodes, options)?;
+    let mut cluster = Cluster::<A>::start_stable(nodes, options)?;
     cluster.crash(down);
     cluster.run_for(SETTLE)?;
     let mut client = Client::new(A::CONTRACT, 0, nodes, PAYLOAD);
     // The first call opens a session, if the contract has sessions.
-    cluster.ask(&mut client)?;
+    cluster.call_until_final(&mut client)?;
     client.advance();
-    let answer = cluster.ask(&mut client)?;
-    Ok(answer.is_some_and(|answer| client.outcome(&answer) == Outcome::Done))
+    let response = cluster.call_until_final(&mut client)?;
+    Ok(response.is_some_and(|response| client.outcome(&response) == Outcome::Done))
 }
 
 struct Cluster<A: Algorithm> {
@@ -59,12 +59,12 @@ struct Cluster<A: Algorithm> {
 }
 
 impl<A: Algorithm> Cluster<A> {
-    fn settled(nodes: u16, options: &A::Options) -> Result<Self, String> {
+    fn start_stable(nodes: u16, options: &A::Options) -> Result<Self, String> {
         let members = Members::new((1..=nodes).map(NodeId)).map_err(|e| e.to_string())?;
         let config = WorldConfig::constant(DELAY, Duration::ZERO);
         let mut world = World::new(1, members, options.clone(), config)?;
-        for place in 0..usize::from(nodes) {
-            world.start(place).map_err(|e| e.to_string())?;
+        for node_index in 0..usize::from(nodes) {
+            world.start(node_index).map_err(|e| e.to_string())?;
         }
         let mut cluster = Self {
             world,
@@ -83,13 +83,13 @@ impl<A: Algorithm> Cluster<A> {
         let others = (1..=self.nodes).map(NodeId);
         let others = others.filter(|node| Some(*node) != leader);
         for node in leader.into_iter().chain(others).take(down.into()) {
-            self.world.crash(place(node), None);
+            self.world.crash(index_of(node), None);
         }
     }
 
     /// Calls, retrying while that may help. Returns the final response, or `None` if there is none
     /// within [`LIMIT`].
-    fn ask(&mut self, client: &mut Client) -> Result<Option<Answer>, String> {
+    fn call_until_final(&mut self, client: &mut Client) -> Result<Option<Answer>, String> {
         let end = self.world.now() + LIMIT;
         while self.world.now() < end {
             match self.call(client)? {
@@ -99,7 +99,7 @@ impl<A: Algorithm> Cluster<A> {
                     client.retries(Refusal::NotLeader(None));
                     self.run_for(PAUSE)?;
                 }
-                answer => return Ok(answer),
+                response => return Ok(response),
             }
         }
         Ok(None)
@@ -114,15 +114,17 @@ impl<A: Algorithm> Cluster<A> {
             sequence: client.sequence(),
             body: client.body(),
         };
-        let taken = self.world.call(place(client.home()), call);
-        if !taken.map_err(|e| e.to_string())? {
+        let accepted = self.world.call(index_of(client.home()), call);
+        if !accepted.map_err(|e| e.to_string())? {
             return Ok(None);
         }
         let end = self.world.now() + TIMEOUT;
         loop {
-            let answers = self.world.take_answers();
-            if let Some((.., answer)) = answers.into_iter().find(|(_, asked, _)| *asked == id) {
-                return Ok(Some(answer));
+            let responses = self.world.take_answers();
+            if let Some((.., response)) =
+                responses.into_iter().find(|(_, call_id, _)| *call_id == id)
+            {
+                return Ok(Some(response));
             }
             if self.world.next().is_none_or(|next| next > end) {
                 return Ok(None);
@@ -142,6 +144,6 @@ impl<A: Algorithm> Cluster<A> {
     }
 }
 
-fn place(node: NodeId) -> usize {
+fn index_of(node: NodeId) -> usize {
     usize::from(node.0) - 1
 }

@@ -58,17 +58,17 @@ impl Election {
     pub fn outage(&self, seed: u64) -> Result<Option<Duration>, String> {
         let mut world = self.world(seed)?;
         let leader = self.lead(&mut world)?;
-        let heard = self.fall_behind(&mut world, leader)?;
-        let mut chance = Chance::new(seed, CRASH);
-        let dies = heard + chance.span(Duration::ZERO..=self.heartbeat());
-        until(&mut world, dies)?;
-        world.crash(place(leader), Some(Keep::All));
-        let end = dies + self.cutoff;
+        let last_heartbeat = self.fall_behind(&mut world, leader)?;
+        let mut rng = Chance::new(seed, CRASH);
+        let crash_at = last_heartbeat + rng.span(Duration::ZERO..=self.heartbeat());
+        until(&mut world, crash_at)?;
+        world.crash(index_of(leader), Some(Keep::All));
+        let end = crash_at + self.cutoff;
         run(&mut world, |world| {
             self.agreed(world, Some(leader)).is_some() || world.now() > end
         })?;
-        let found = self.agreed(&world, Some(leader)).is_some();
-        Ok(found.then(|| world.now().since(dies)))
+        let has_new_leader = self.agreed(&world, Some(leader)).is_some();
+        Ok(has_new_leader.then(|| world.now().since(crash_at)))
     }
 
     fn heartbeat(&self) -> Duration {
@@ -77,10 +77,10 @@ impl Election {
 
     /// Raft as originally published, without pre-vote.
     fn world(&self, seed: u64) -> Result<World<Raft>, String> {
-        self.made(seed, false)
+        self.new_world(seed, false)
     }
 
-    fn made(&self, seed: u64, pre_vote: bool) -> Result<World<Raft>, String> {
+    fn new_world(&self, seed: u64, pre_vote: bool) -> Result<World<Raft>, String> {
         let mut config = WorldConfig::constant(*self.delay.start(), self.sync);
         config.weather.jitter = (*self.delay.end() - *self.delay.start()).as_nanos() as u64 / 2;
         config.weather.ordered = false;
@@ -101,14 +101,14 @@ impl Election {
         (1..=self.servers - self.down).map(NodeId)
     }
 
-    /// The leader that all running nodes follow, if there is exactly one and it is not `but`.
-    fn agreed(&self, world: &World<Raft>, but: Option<NodeId>) -> Option<NodeId> {
+    /// The leader that all running nodes follow, if there is exactly one and it is not `excluded`.
+    fn agreed(&self, world: &World<Raft>, excluded: Option<NodeId>) -> Option<NodeId> {
         let mut follow = self
             .alive()
             .filter_map(|node| world.protocol(node))
             .map(Raft::leader);
         let first = follow.next()??;
-        (Some(first) != but && follow.all(|leader| leader == Some(first))).then_some(first)
+        (Some(first) != excluded && follow.all(|leader| leader == Some(first))).then_some(first)
     }
 
     /// Starts the cluster and waits for its first leader. One node gets a head start, so it usually
@@ -118,13 +118,13 @@ impl Election {
         let others = Time::ZERO + *self.timeout.start() * 9 / 10;
         until(world, others)?;
         for node in self.alive().skip(1) {
-            world.start(place(node)).map_err(|e| e.to_string())?;
+            world.start(index_of(node)).map_err(|e| e.to_string())?;
         }
         loop {
             run(world, |world| self.agreed(world, None).is_some())?;
             // Lets the first entry be replicated and committed.
-            let calm = world.now() + self.heartbeat() * 3 + self.sync * 2;
-            until(world, calm)?;
+            let stable_at = world.now() + self.heartbeat() * 3 + self.sync * 2;
+            until(world, stable_at)?;
             if let Some(leader) = self.agreed(world, None) {
                 return Ok(leader);
             }
@@ -137,34 +137,34 @@ impl Election {
         beat(world)?;
         let before = world.now();
         let survivors = self.alive().filter(|node| *node != leader);
-        let behind: Vec<_> = survivors.take(self.ineligible.into()).collect();
-        behind.iter().for_each(|node| world.cut(leader, *node));
+        let lagging: Vec<_> = survivors.take(self.ineligible.into()).collect();
+        lagging.iter().for_each(|node| world.cut(leader, *node));
         let mut commands = Commands::default();
         commands.push(b"newest");
         let token = None;
         let appends = world.sent_of("Append");
         world
             .input(
-                place(leader),
+                index_of(leader),
                 Input::Request(Request::Propose { token, commands }),
             )
             .map_err(|e| e.to_string())?;
         run(world, |world| world.sent_of("Append") > appends)?;
-        behind.iter().for_each(|node| world.mend(leader, *node));
+        lagging.iter().for_each(|node| world.mend(leader, *node));
         let next = before + self.heartbeat();
         until(world, next)?;
         Ok(next)
     }
 }
 
-fn place(node: NodeId) -> usize {
+fn index_of(node: NodeId) -> usize {
     usize::from(node.0) - 1
 }
 
 /// Runs until a given moment.
-fn until(world: &mut World<Raft>, at: Time) -> Result<(), String> {
-    world.call_at(at, 0);
-    run(world, |world| world.now() >= at)
+fn until(world: &mut World<Raft>, deadline: Time) -> Result<(), String> {
+    world.call_at(deadline, 0);
+    run(world, |world| world.now() >= deadline)
 }
 
 /// Runs until a heartbeat is sent.
@@ -173,9 +173,9 @@ fn beat(world: &mut World<Raft>) -> Result<(), String> {
     run(world, |world| world.sent_of("Heartbeat") > sent)
 }
 
-fn run(world: &mut World<Raft>, reached: impl Fn(&World<Raft>) -> bool) -> Result<(), String> {
+fn run(world: &mut World<Raft>, is_done: impl Fn(&World<Raft>) -> bool) -> Result<(), String> {
     let end = world.now() + LIMIT;
-    while !reached(world) {
+    while !is_done(world) {
         if world.next().is_none_or(|next| next > end) {
             return Err(format!("nothing happens within {LIMIT:?} of virtual time"));
         }
@@ -191,29 +191,29 @@ fn run(world: &mut World<Raft>, reached: impl Fn(&World<Raft>) -> bool) -> Resul
 /// If the options are invalid, or an invariant is violated.
 pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
     let delay = Duration::from_millis(1);
-    let least = Duration::from_secs(1);
+    let min_timeout = Duration::from_secs(1);
     let election = Election {
         servers,
         down: 0,
         ineligible: 0,
-        timeout: least..=least,
+        timeout: min_timeout..=min_timeout,
         delay: delay..=delay,
         sync: Duration::ZERO,
         cutoff: LIMIT,
     };
-    let mut world = election.made(1, pre_vote)?;
+    let mut world = election.new_world(1, pre_vote)?;
     world.start(0).map_err(|e| e.to_string())?;
-    until(&mut world, Time::ZERO + least / 2)?;
+    until(&mut world, Time::ZERO + min_timeout / 2)?;
     for node in election.alive().skip(1) {
-        world.start(place(node)).map_err(|e| e.to_string())?;
+        world.start(index_of(node)).map_err(|e| e.to_string())?;
     }
     run(&mut world, |world| world.sent_of("RequestVote") > 0)?;
-    let begun = world.now();
+    let started_at = world.now();
     let first = NodeId(1);
     run(&mut world, |world| {
         world.protocol(first).and_then(Raft::leader) == Some(first)
     })?;
-    let delays = world.now().since(begun).as_nanos() / delay.as_nanos();
+    let delays = world.now().since(started_at).as_nanos() / delay.as_nanos();
     let messages = world.sent_of("RequestVote") + world.sent_of("Vote");
     Ok((delays as u64, messages))
 }
@@ -226,24 +226,24 @@ pub fn cost(servers: u16, pre_vote: bool) -> Result<(u64, u64), String> {
 /// If the options are invalid, or an invariant is violated.
 pub fn splits(servers: u16, alive: u16, delay: f64, seed: u64) -> Result<bool, String> {
     let range = Duration::from_millis(100);
-    let least = Duration::from_secs(1);
+    let min_timeout = Duration::from_secs(1);
     let delay = range.mul_f64(delay);
     let election = Election {
         servers,
         down: servers - alive,
         ineligible: 0,
-        timeout: least..=least + range,
+        timeout: min_timeout..=min_timeout + range,
         delay: delay..=delay,
         sync: Duration::ZERO,
         cutoff: LIMIT,
     };
     let mut world = election.world(seed)?;
     for node in election.alive() {
-        world.start(place(node)).map_err(|e| e.to_string())?;
+        world.start(index_of(node)).map_err(|e| e.to_string())?;
     }
     // A winner announces itself one delay later, and no node campaigns again before that.
-    let over = Time::ZERO + least + range + delay * 3;
-    until(&mut world, over)?;
+    let deadline = Time::ZERO + min_timeout + range + delay * 3;
+    until(&mut world, deadline)?;
     let elected = world.take_told().into_iter().any(|(_, event)| {
         matches!(
             event,
@@ -263,10 +263,10 @@ pub fn split_probability(servers: u16, alive: u16, delay: f64) -> f64 {
     let candidates = alive - servers / 2 + 1;
     (candidates - 1..=alive)
         .map(|k| {
-            let ways = (0..k).fold(1.0, |ways, i| {
-                ways * f64::from(alive - i) / f64::from(i + 1)
+            let combinations = (0..k).fold(1.0, |combinations, i| {
+                combinations * f64::from(alive - i) / f64::from(i + 1)
             });
-            ways * delay.powi(k.into()) * (1.0 - delay).powi((alive - k).into())
+            combinations * delay.powi(k.into()) * (1.0 - delay).powi((alive - k).into())
         })
         .sum()
 }

@@ -136,10 +136,10 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
         self.timers_fired
     }
 
-    fn until(&mut self, reached: impl Fn(&World<A, L>) -> bool) {
+    fn until(&mut self, is_done: impl Fn(&World<A, L>) -> bool) {
         for _ in 0..TIMERS_MAX {
             while self.sweep() {}
-            if reached(&self.world) {
+            if is_done(&self.world) {
                 return;
             }
             if !self.next_timer() {
@@ -152,8 +152,8 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
     /// Runs one batch at every node that has inputs. Returns whether there was any.
     fn sweep(&mut self) -> bool {
         let mut busy = false;
-        for (at, node) in self.nodes.iter_mut().enumerate() {
-            let inbox = &mut self.world.inboxes[at];
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            let inbox = &mut self.world.inboxes[index];
             if inbox.is_empty() && node.durable.is_none() {
                 continue;
             }
@@ -171,10 +171,10 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
             node.timers.fold(self.now);
         }
         let next = |node: &Node<A>| node.timers.next();
-        let Some(moment) = self.nodes.iter().filter_map(next).min() else {
+        let Some(next_deadline) = self.nodes.iter().filter_map(next).min() else {
             return false;
         };
-        self.now = self.now.max(moment);
+        self.now = self.now.max(next_deadline);
         for (node, inbox) in self.nodes.iter_mut().zip(&mut self.world.inboxes) {
             while let Some(timer) = node.timers.pop(self.now) {
                 self.timers_fired += 1;
@@ -238,8 +238,8 @@ impl<A: Algorithm, L: Load<A>> Outlet<A::Message, A::Event> for Wire<'_, A, L> {
             load,
         } = &mut *self.world;
         let inbox = &mut inboxes[index(self.from)];
-        let mut ask = |request| hot_vec::push(&mut inbox.others, Input::Request(request));
-        decided[index(self.from)] += load.told(self.from, event, &mut ask);
+        let mut submit = |request| hot_vec::push(&mut inbox.others, Input::Request(request));
+        decided[index(self.from)] += load.told(self.from, event, &mut submit);
     }
 
     #[inline]

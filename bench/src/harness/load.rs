@@ -21,15 +21,15 @@ pub trait Load<P: Protocol> {
         true
     }
 
-    /// Proposes `count` commands through `ask`.
-    fn propose(&mut self, count: usize, ask: &mut impl FnMut(NodeId, P::Request));
+    /// Proposes `count` commands through `submit`.
+    fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request));
 
     /// Whether an event is the response that a command's proposer waits for.
     fn is_answer(event: &P::Event) -> bool;
 
-    /// Handles an event that `node` reports; `ask` sends requests to the same node. Returns how
+    /// Handles an event that `node` reports; `submit` sends requests to the same node. Returns how
     /// many commands this event decides there.
-    fn told(&mut self, node: NodeId, event: P::Event, ask: &mut impl FnMut(P::Request)) -> u64;
+    fn told(&mut self, node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64;
 }
 
 /// A single proposer whose commands each write the next version of a register. The set of registers
@@ -53,7 +53,7 @@ where
         }
     }
 
-    fn propose(&mut self, count: usize, ask: &mut impl FnMut(NodeId, P::Request)) {
+    fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         while self.keys.len() < count {
             let number = self.keys.len() as u64;
             self.keys
@@ -71,7 +71,7 @@ where
                 },
                 value: Bytes::copy_from_slice(&self.payload),
             };
-            ask(NodeId(1), request);
+            submit(NodeId(1), request);
         }
     }
 
@@ -80,7 +80,12 @@ where
     }
 
     #[inline]
-    fn told(&mut self, _node: NodeId, event: P::Event, _ask: &mut impl FnMut(P::Request)) -> u64 {
+    fn told(
+        &mut self,
+        _node: NodeId,
+        event: P::Event,
+        _submit: &mut impl FnMut(P::Request),
+    ) -> u64 {
         match event {
             register::Event::Chosen { .. } => 1,
             register::Event::Newest { .. } => 0,
@@ -157,7 +162,7 @@ where
         leader.is_some() && self.nodes.iter().all(|node| node.leader == leader)
     }
 
-    fn propose(&mut self, count: usize, ask: &mut impl FnMut(NodeId, P::Request)) {
+    fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         let leader = self.leader.expect("is_ready comes first");
         let mut commands = Commands::with_room(count * PAYLOAD);
         for _ in 0..count {
@@ -165,7 +170,7 @@ where
             self.payload[..8].copy_from_slice(&self.proposed.to_le_bytes());
             commands.push(&self.payload);
         }
-        ask(
+        submit(
             leader,
             replicated_log::Request::Propose {
                 token: None,
@@ -179,12 +184,12 @@ where
     }
 
     #[inline]
-    fn told(&mut self, node: NodeId, event: P::Event, ask: &mut impl FnMut(P::Request)) -> u64 {
+    fn told(&mut self, node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64 {
         match event {
             replicated_log::Event::Committed(run) => {
                 let last = run.last();
                 if last.0 - self.node(node).compacted.0 >= COMPACT_EVERY {
-                    ask(self.snapshot(node, last, run.epoch()));
+                    submit(self.snapshot(node, last, run.epoch()));
                 }
                 commands(&run)
             }
@@ -225,13 +230,13 @@ where
         }
     }
 
-    fn propose(&mut self, count: usize, ask: &mut impl FnMut(NodeId, P::Request)) {
+    fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         for _ in 0..count {
             self.token += 1;
             let work = (1..=self.nodes)
                 .map(|node| (NodeId(node), self.work.clone()))
                 .collect();
-            ask(
+            submit(
                 NodeId(1),
                 atomic_commit::Request::Begin {
                     token: Token(self.token),
@@ -246,18 +251,21 @@ where
     }
 
     #[inline]
-    fn told(&mut self, _node: NodeId, event: P::Event, ask: &mut impl FnMut(P::Request)) -> u64 {
+    fn told(&mut self, _node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64 {
         match event {
             atomic_commit::Event::Prepare { transaction, work } => {
                 let vote = atomic_commit::Vote::Yes { redo: work };
-                ask(atomic_commit::Request::Vote { transaction, vote });
+                submit(atomic_commit::Request::Vote { transaction, vote });
                 0
             }
             atomic_commit::Event::Commit { transaction, .. } => {
                 // The participant has its own storage, so the log may forget the transaction
                 // immediately.
-                let kept = atomic_commit::Kept::Resource;
-                ask(atomic_commit::Request::Done { transaction, kept });
+                let prepared_storage = atomic_commit::Kept::Resource;
+                submit(atomic_commit::Request::Done {
+                    transaction,
+                    kept: prepared_storage,
+                });
                 1
             }
             atomic_commit::Event::Abort { transaction } => {

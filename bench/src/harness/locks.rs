@@ -131,8 +131,8 @@ impl<A: Locking> Contended<A> {
         let members = Members::new((1..=PARTICIPANTS).map(NodeId)).map_err(|e| e.to_string())?;
         let config = WorldConfig::constant(DELAY, SYNC);
         let mut world = World::new(seed, members, A::locking(policy), config)?;
-        for place in 0..usize::from(PARTICIPANTS) {
-            world.start(place).map_err(|e| e.to_string())?;
+        for node_index in 0..usize::from(PARTICIPANTS) {
+            world.start(node_index).map_err(|e| e.to_string())?;
         }
         let mut contended = Self {
             world,
@@ -145,7 +145,7 @@ impl<A: Locking> Contended<A> {
         for client in 0..CLIENTS {
             let transfer = contended.transfer();
             contended.clients.push((transfer, 0));
-            contended.later(client);
+            contended.schedule_retry(client);
         }
         contended.commit(SETTLE)?;
         Ok(contended)
@@ -156,7 +156,7 @@ impl<A: Locking> Contended<A> {
     /// # Errors
     /// If an invariant is violated, or a response is neither commit nor abort.
     pub fn commit(&mut self, count: u64) -> Result<Goodput, String> {
-        let begun = self.world.now();
+        let started_at = self.world.now();
         let (mut committed, mut aborted) = (0, 0);
         while committed < count {
             match self.world.step().map_err(|e| e.to_string())? {
@@ -164,20 +164,20 @@ impl<A: Locking> Contended<A> {
                 Step::Called(client) => self.call(client)?,
                 Step::Event => {}
             }
-            for (_, CallId(id), answer) in self.world.take_answers() {
+            for (_, CallId(id), response) in self.world.take_answers() {
                 let client = id % CLIENTS;
-                if is_committed(&answer)? {
+                if is_committed(&response)? {
                     committed += 1;
                     self.clients[client as usize].0 = self.transfer();
                     self.world.call_at(self.world.now(), client);
                 } else {
                     aborted += 1;
-                    self.later(client);
+                    self.schedule_retry(client);
                 }
             }
         }
         Ok(Goodput {
-            elapsed: self.world.now().since(begun),
+            elapsed: self.world.now().since(started_at),
             committed,
             aborted,
         })
@@ -205,10 +205,10 @@ impl<A: Locking> Contended<A> {
         }
     }
 
-    fn later(&mut self, client: u64) {
+    fn schedule_retry(&mut self, client: u64) {
         let wait = self.jitter_rng.span(Duration::ZERO..=4 * DELAY);
-        let at: Time = self.world.now() + wait;
-        self.world.call_at(at, client);
+        let retry_at: Time = self.world.now() + wait;
+        self.world.call_at(retry_at, client);
     }
 
     fn call(&mut self, client: u64) -> Result<(), String> {
@@ -228,15 +228,15 @@ impl<A: Locking> Contended<A> {
     }
 }
 
-fn is_committed(answer: &Answer) -> Result<bool, String> {
-    if let Answer::Done(body) = answer {
+fn is_committed(response: &Answer) -> Result<bool, String> {
+    if let Answer::Done(body) = response {
         match bank::Outcome::decode(body.clone()) {
             Ok(bank::Outcome::Committed { .. }) => return Ok(true),
             Ok(bank::Outcome::Aborted { .. }) => return Ok(false),
             Ok(bank::Outcome::Holdings { .. }) | Err(_) => {}
         }
     }
-    Err(format!("a transfer got the response {answer:?}"))
+    Err(format!("a transfer got the response {response:?}"))
 }
 
 #[cfg(test)]

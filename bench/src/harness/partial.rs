@@ -78,8 +78,8 @@ where
     };
     let mut world = laboratory.world::<A>()?;
     let all: Vec<NodeId> = (1..=nodes as u16).map(NodeId).collect();
-    let leads = |node: &&NodeId| world.protocol(**node).and_then(A::leader) == Some(**node);
-    let leader = *all.iter().find(leads).ok_or("nobody leads")?;
+    let is_leader = |node: &&NodeId| world.protocol(**node).and_then(A::leader) == Some(**node);
+    let leader = *all.iter().find(is_leader).ok_or("nobody leads")?;
     let hub = *all.iter().find(|node| **node != leader).ok_or("one node")?;
     let spokes: Vec<NodeId> = all.iter().copied().filter(|node| *node != hub).collect();
     if shape == Shape::Constrained {
@@ -90,8 +90,8 @@ where
             .for_each(|spoke| join(&mut world, hub, *spoke));
         part(&mut world, hub, leader);
     }
-    for (at, a) in spokes.iter().enumerate() {
-        spokes[at + 1..]
+    for (index, a) in spokes.iter().enumerate() {
+        spokes[index + 1..]
             .iter()
             .for_each(|b| part(&mut world, *a, *b));
     }
@@ -112,12 +112,12 @@ fn cut_off<A: Algorithm>(world: &mut World<A>, node: NodeId, others: &[NodeId]) 
     others.iter().for_each(|other| part(world, node, *other));
 }
 
-/// For `lasting`, makes every leader propose `command` at the start, after each leader change, and
+/// For `duration`, makes every leader propose `command` at the start, after each leader change, and
 /// every [`PROPOSE`].
 fn drive<A>(
     world: &mut World<A>,
     all: &[NodeId],
-    lasting: Duration,
+    duration: Duration,
     command: &str,
 ) -> Result<Verdict, String>
 where
@@ -131,7 +131,7 @@ where
     let mut epochs = Vec::new();
     let mut next = start;
     world.take_told();
-    while next < start + lasting {
+    while next < start + duration {
         propose(world, all, command)?;
         next = next + PROPOSE;
         // Time has to pass even if no event is due.
@@ -177,9 +177,9 @@ where
                 token: None,
                 commands: Commands::one(command.as_bytes()),
             };
-            let place = usize::from(node.0) - 1;
+            let node_index = usize::from(node.0) - 1;
             world
-                .input(place, Input::Request(propose))
+                .input(node_index, Input::Request(propose))
                 .map_err(|e| e.to_string())?;
         }
     }

@@ -89,17 +89,17 @@ impl<A: Runnable> Quic<A> {
                 if number > 0 {
                     client.advance();
                 }
-                let mut answer = execute(line, client).await;
+                let mut response = execute(line, client).await;
                 // The first leader may be deposed. Retrying is safe, because a session executes a
                 // command only once.
                 for _ in 1..ATTEMPTS {
-                    if answer == Answer::Unknown && A::CONTRACT == Contract::ReplicatedLog {
-                        answer = ask(line, client).await;
+                    if response == Answer::Unknown && A::CONTRACT == Contract::ReplicatedLog {
+                        response = call_until_final(line, client).await;
                     }
                 }
                 // Contracts without sessions reject the call that opens one.
-                let done = number == 0 || client.outcome(&answer) == Outcome::Done;
-                assert!(done, "{answer:?} though nothing failed");
+                let done = number == 0 || client.outcome(&response) == Outcome::Done;
+                assert!(done, "{response:?} though nothing failed");
             }
             start.elapsed()
         })
@@ -110,13 +110,13 @@ async fn start<A: Runnable>(
     ca: &ClusterCa,
     directory: &Path,
 ) -> Result<(Vec<RunningNode<A>>, net_quic::Client), Box<dyn std::error::Error>> {
-    let anywhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let mut nodes = Vec::new();
     for id in (1..=NODES).map(NodeId) {
         let data = directory.join(id.to_string());
         fs::create_dir_all(&data)?;
         node::init(&data, CLUSTER, id)?;
-        let members = (1..=NODES).map(|id| (NodeId(id), anywhere)).collect();
+        let members = (1..=NODES).map(|id| (NodeId(id), any_port)).collect();
         let settings = Settings::<A> {
             durability: Durability::fsync(data),
             ..Settings::new(CLUSTER, id, ca.issue(Role::Node(id))?, members)
@@ -138,23 +138,23 @@ async fn start<A: Runnable>(
 /// Calls, and retries an aborted transaction: on a slow disk a vote can miss its deadline.
 async fn execute(line: &net_quic::Client, client: &mut Client) -> Answer {
     for _ in 1..ATTEMPTS {
-        let answer = ask(line, client).await;
-        if client.outcome(&answer) != Outcome::Aborted {
-            return answer;
+        let response = call_until_final(line, client).await;
+        if client.outcome(&response) != Outcome::Aborted {
+            return response;
         }
         client.advance();
     }
-    ask(line, client).await
+    call_until_final(line, client).await
 }
 
 /// Retries until the response is final.
-async fn ask(line: &net_quic::Client, client: &mut Client) -> Answer {
+async fn call_until_final(line: &net_quic::Client, client: &mut Client) -> Answer {
     loop {
         let (sequence, body) = (client.sequence(), client.body());
-        let asked = line.call_at(client.home(), client.id(), sequence, body, TIMEOUT);
-        match asked.await {
+        let call = line.call_at(client.home(), client.id(), sequence, body, TIMEOUT);
+        match call.await {
             Ok(Answer::Refused(refusal)) if client.retries(refusal) => {}
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             // The connection may not be established yet.
             Err(error) if !error.is_unknown() => {}
             Err(_) => return Answer::Unknown,
@@ -166,7 +166,7 @@ async fn ask(line: &net_quic::Client, client: &mut Client) -> Answer {
 impl<A: Runnable> Drop for Quic<A> {
     fn drop(&mut self) {
         if let Some(tokio) = self.tokio.take() {
-            let _within = tokio.enter();
+            let _runtime_guard = tokio.enter();
             self.nodes.clear();
         }
         // There is no caller to report an error to, so a directory that cannot be removed is left

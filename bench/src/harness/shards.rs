@@ -150,7 +150,7 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
 
 /// Kills the coordinator's machine after each step of a transaction in turn.
 fn outage(subject: &impl Subject) -> Result<Outage, String> {
-    let mut waits = Vec::new();
+    let mut outage_times = Vec::new();
     let mut seed = 0;
     for _ in 0..DRAWS {
         let mut blocked = None;
@@ -161,7 +161,7 @@ fn outage(subject: &impl Subject) -> Result<Outage, String> {
                 break;
             }
             match trial.write_again(WATCHED)? {
-                Some(after) => waits.push(after),
+                Some(after) => outage_times.push(after),
                 None => blocked = blocked.max(Some(trial.in_doubt())),
             }
         }
@@ -170,11 +170,11 @@ fn outage(subject: &impl Subject) -> Result<Outage, String> {
         }
         seed += 1;
     }
-    waits.sort_unstable();
-    // `waits` is not empty: every cluster includes a failure before the first step.
+    outage_times.sort_unstable();
+    // `outage_times` is not empty: every cluster includes a failure before the first step.
     Ok(Outage::Ends {
-        median: waits[waits.len() / 2],
-        longest: waits[waits.len() - 1],
+        median: outage_times[outage_times.len() / 2],
+        longest: outage_times[outage_times.len() - 1],
     })
 }
 
@@ -236,8 +236,8 @@ impl Subject for OneGroup {
         put(b"key", &VALUE)
     }
 
-    fn is_done(&self, answer: &Answer) -> bool {
-        kv::outcome(answer) == Outcome::Done
+    fn is_done(&self, response: &Answer) -> bool {
+        kv::outcome(response) == Outcome::Done
     }
 }
 
@@ -262,8 +262,8 @@ impl Subject for Plain {
         bank::body(&bank::transfer(self.nodes(), 1, number, VALUE))
     }
 
-    fn is_done(&self, answer: &Answer) -> bool {
-        bank::outcome(answer) == Outcome::Done
+    fn is_done(&self, response: &Answer) -> bool {
+        bank::outcome(response) == Outcome::Done
     }
 }
 
@@ -313,8 +313,11 @@ impl Subject for Shards {
         let host = |shard: usize| {
             world.members().iter().find(|machine| {
                 let status = world.protocol(*machine).map(OverShards::status);
-                let mut hosted = status.into_iter().flatten().filter(|it| it.node.is_some());
-                hosted.any(|it| usize::from(it.shard.0) == shard)
+                let mut hosted = status
+                    .into_iter()
+                    .flatten()
+                    .filter(|shard_status| shard_status.node.is_some());
+                hosted.any(|shard_status| usize::from(shard_status.shard.0) == shard)
             })
         };
         let hosts: SortedSet<_> = (1..=self.keys.len()).filter_map(host).collect();
@@ -331,8 +334,8 @@ impl Subject for Shards {
         encode(&Operation::Transact { steps })
     }
 
-    fn is_done(&self, answer: &Answer) -> bool {
-        let Answer::Done(body) = answer else {
+    fn is_done(&self, response: &Answer) -> bool {
+        let Answer::Done(body) = response else {
             return false;
         };
         matches!(

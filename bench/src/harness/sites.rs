@@ -34,36 +34,36 @@ where
     settle(&mut world)?;
     // Send the transfer request to the current leader or, if there is none, to the intended one.
     let first = world.protocol(node(0)).and_then(A::leader);
-    let asked = first.unwrap_or(node(leader));
+    let initial_leader = first.unwrap_or(node(leader));
     if first != Some(node(leader)) {
         let request = Request::TransferLeadership {
             token: Token(1),
             to: Some(node(leader)),
         };
-        ask(&mut world, asked, request)?;
+        submit(&mut world, initial_leader, request)?;
         settle(&mut world)?;
     }
-    let leads = world.protocol(node(leader)).and_then(A::leader) == Some(node(leader));
-    if !leads {
+    let is_leader = world.protocol(node(leader)).and_then(A::leader) == Some(node(leader));
+    if !is_leader {
         return Err(format!("{} does not lead from {}", A::NAME, SITES[leader]));
     }
     world.take_told();
     let mut commands = Commands::default();
     commands.push(b"command");
     let token = None;
-    let begun = world.now();
-    ask(
+    let started_at = world.now();
+    submit(
         &mut world,
         node(leader),
         Request::Propose { token, commands },
     )?;
     loop {
-        let committed = world.take_told().into_iter().any(|(at, event)| {
-            at == node(leader)
+        let committed = world.take_told().into_iter().any(|(node_id, event)| {
+            node_id == node(leader)
                 && matches!(event, Event::Committed(run) if run.kind() == EntryKind::Command)
         });
         if committed {
-            return Ok(world.now().since(begun));
+            return Ok(world.now().since(started_at));
         }
         world.step().map_err(|e| e.to_string())?;
     }
@@ -73,10 +73,14 @@ fn node(site: usize) -> NodeId {
     NodeId(site as u16 + 1)
 }
 
-fn ask<A: Algorithm>(world: &mut World<A>, at: NodeId, request: A::Request) -> Result<(), String> {
-    let place = usize::from(at.0) - 1;
-    let asked = world.input(place, Input::Request(request));
-    asked.map(drop).map_err(|e| e.to_string())
+fn submit<A: Algorithm>(
+    world: &mut World<A>,
+    node_id: NodeId,
+    request: A::Request,
+) -> Result<(), String> {
+    let node_index = usize::from(node_id.0) - 1;
+    let result = world.input(node_index, Input::Request(request));
+    result.map(drop).map_err(|e| e.to_string())
 }
 
 fn settle<A: Algorithm>(world: &mut World<A>) -> Result<(), String> {
@@ -103,8 +107,8 @@ mod tests {
                 .map(|site| round_trip(leader, site))
                 .collect();
             trips.sort_unstable();
-            let took = commit_latency::<multipaxos::MultiPaxos>(leader, &options).unwrap();
-            assert_eq!(took, trips[2], "{name}");
+            let latency = commit_latency::<multipaxos::MultiPaxos>(leader, &options).unwrap();
+            assert_eq!(latency, trips[2], "{name}");
         }
     }
 }

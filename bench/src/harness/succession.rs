@@ -15,7 +15,7 @@ use std::time::Duration;
 /// One-way delay. Disks are free.
 const DELAY: Duration = Duration::from_millis(1);
 /// No timer fires within this time.
-const CALM: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// Timeout for any awaited event.
 const LIMIT: Duration = Duration::from_secs(10);
 const LEADER: NodeId = NodeId(1);
@@ -49,22 +49,22 @@ pub struct Succession {
 
 /// Makes exactly one node campaign at a known time.
 trait Campaign: Algorithm<Request = Request, Event = Event> {
-    /// Options under which no timer fires within [`CALM`].
+    /// Options under which no timer fires within [`QUIET_PERIOD`].
     fn options() -> Self::Options;
 
     /// Starts these nodes, none of which may be running. On return, the first is just starting its
     /// campaign.
-    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Begun, String>;
+    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Baseline, String>;
 }
 
 /// A point in time, and the counts just before it.
-type Begun = (Time, Counts);
+type Baseline = (Time, Counts);
 
 impl Campaign for Raft {
     fn options() -> raft::Options {
         raft::Options {
-            election_timeout: CALM * 2..=CALM * 2,
-            heartbeat: CALM,
+            election_timeout: QUIET_PERIOD * 2..=QUIET_PERIOD * 2,
+            heartbeat: QUIET_PERIOD,
             pre_vote: false,
             check_quorum: false,
             ..raft::Options::default()
@@ -72,15 +72,15 @@ impl Campaign for Raft {
     }
 
     /// The node that starts first times out first, so there is only one candidate at a time.
-    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Begun, String> {
+    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Baseline, String> {
         start(world, &nodes[..1])?;
-        pass(world, CALM)?;
+        pass(world, QUIET_PERIOD)?;
         for node in &nodes[1..] {
             start(world, &[*node])?;
             pass(world, DELAY * 10)?;
         }
-        let asked = world.sent_of("RequestVote");
-        run(world, |world| world.sent_of("RequestVote") > asked)
+        let vote_requests = world.sent_of("RequestVote");
+        run(world, |world| world.sent_of("RequestVote") > vote_requests)
     }
 }
 
@@ -88,21 +88,21 @@ impl Campaign for MultiPaxos {
     fn options() -> multipaxos::Options {
         multipaxos::Options {
             elections: false,
-            heartbeat: CALM * 10,
+            heartbeat: QUIET_PERIOD * 10,
             ..multipaxos::Options::default()
         }
     }
 
-    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Begun, String> {
+    fn campaign(world: &mut World<Self>, nodes: &[NodeId]) -> Result<Baseline, String> {
         start(world, nodes)?;
-        pass(world, CALM)?;
-        let begun = (world.now(), world.counts());
+        pass(world, QUIET_PERIOD)?;
+        let baseline = (world.now(), world.counts());
         let lead = Request::TransferLeadership {
             token: Token::default(),
             to: Some(nodes[0]),
         };
-        ask(world, nodes[0], lead)?;
-        Ok(begun)
+        submit(world, nodes[0], lead)?;
+        Ok(baseline)
     }
 }
 
@@ -130,37 +130,37 @@ fn succeed<A: Campaign>(suffix: u64, target_has_them: bool) -> Result<Succession
     let mut world = World::<A>::new(1, members.clone(), A::options(), config)?;
     let all: Vec<NodeId> = members.iter().collect();
     A::campaign(&mut world, &all)?;
-    run(&mut world, |world| leads(world, LEADER))?;
+    run(&mut world, |world| is_leader(world, LEADER))?;
     pass(&mut world, DELAY * 10)?;
     leave_behind(&mut world, &all, suffix, target_has_them)?;
 
     for node in &all {
-        world.crash(place(*node), Some(Keep::All));
+        world.crash(index_of(*node), Some(Keep::All));
     }
     let survivors: Vec<_> = all.iter().copied().filter(|node| *node != LEADER).collect();
-    let (begun, before) = A::campaign(&mut world, &survivors)?;
-    let cost = |at: Time, counts: Counts| {
+    let (started_at, before) = A::campaign(&mut world, &survivors)?;
+    let cost = |time: Time, counts: Counts| {
         let sent = counts.since(before);
         Cost {
-            delays: (at.since(begun).as_nanos() / DELAY.as_nanos()) as u64,
+            delays: (time.since(started_at).as_nanos() / DELAY.as_nanos()) as u64,
             messages: sent.messages,
             bytes: sent.bytes,
         }
     };
-    let somebody = |world: &World<A>| survivors.iter().any(|node| leads(world, *node));
-    let (at, counts) = run(&mut world, somebody)?;
-    if !leads(&world, TARGET) {
+    let has_leader = |world: &World<A>| survivors.iter().any(|node| is_leader(world, *node));
+    let (time, counts) = run(&mut world, has_leader)?;
+    if !is_leader(&world, TARGET) {
         return Ok(Succession {
             elected: None,
             repaired: None,
         });
     }
-    let elected = cost(at, counts);
-    let found = log(&world, TARGET).0;
-    let (at, counts) = run(&mut world, |world| log(world, TARGET).1 >= found)?;
+    let elected = cost(time, counts);
+    let last_index = log(&world, TARGET).0;
+    let (time, counts) = run(&mut world, |world| log(world, TARGET).1 >= last_index)?;
     Ok(Succession {
         elected: Some(elected),
-        repaired: Some(cost(at, counts)),
+        repaired: Some(cost(time, counts)),
     })
 }
 
@@ -181,7 +181,7 @@ fn leave_behind<A: Campaign>(
     (0..suffix).for_each(|_| commands.push(&[7; PAYLOAD]));
     if suffix > 0 {
         let token = None;
-        ask(world, LEADER, Request::Propose { token, commands })?;
+        submit(world, LEADER, Request::Propose { token, commands })?;
     }
     pass(world, DELAY * 10)?;
     for node in all.iter().filter(|node| **node != LEADER) {
@@ -191,11 +191,11 @@ fn leave_behind<A: Campaign>(
     Ok(())
 }
 
-fn place(node: NodeId) -> usize {
+fn index_of(node: NodeId) -> usize {
     usize::from(node.0) - 1
 }
 
-fn leads<A: Algorithm>(world: &World<A>, node: NodeId) -> bool {
+fn is_leader<A: Algorithm>(world: &World<A>, node: NodeId) -> bool {
     world.protocol(node).and_then(A::leader) == Some(node)
 }
 
@@ -208,17 +208,17 @@ fn log<A: Algorithm>(world: &World<A>, node: NodeId) -> (Index, Index) {
 
 fn start<A: Algorithm>(world: &mut World<A>, nodes: &[NodeId]) -> Result<(), String> {
     for node in nodes {
-        world.start(place(*node)).map_err(|e| e.to_string())?;
+        world.start(index_of(*node)).map_err(|e| e.to_string())?;
     }
     Ok(())
 }
 
-fn ask<A>(world: &mut World<A>, node: NodeId, request: Request) -> Result<(), String>
+fn submit<A>(world: &mut World<A>, node: NodeId, request: Request) -> Result<(), String>
 where
     A: Algorithm + Protocol<Request = Request>,
 {
-    let asked = world.input(place(node), Input::Request(request));
-    asked.map(|_| ()).map_err(|e| e.to_string())
+    let result = world.input(index_of(node), Input::Request(request));
+    result.map(|_| ()).map_err(|e| e.to_string())
 }
 
 /// Lets time pass.
@@ -228,14 +228,14 @@ fn pass<A: Algorithm>(world: &mut World<A>, span: Duration) -> Result<(), String
     run(world, |world| world.now() >= end).map(|_| ())
 }
 
-/// Runs until `reached` holds. Returns that time, and the counts before the step that made it true.
+/// Runs until `is_done` holds. Returns that time, and the counts before the step that made it true.
 fn run<A: Algorithm>(
     world: &mut World<A>,
-    reached: impl Fn(&World<A>) -> bool,
-) -> Result<Begun, String> {
+    is_done: impl Fn(&World<A>) -> bool,
+) -> Result<Baseline, String> {
     let end = world.now() + LIMIT;
     let mut before = world.counts();
-    while !reached(world) {
+    while !is_done(world) {
         if world.next().is_none_or(|next| next > end) {
             return Err(format!("nothing happens within {LIMIT:?} of virtual time"));
         }
@@ -254,21 +254,28 @@ mod tests {
 
     #[test]
     fn raft_elects_an_up_to_date_node_and_transfers_no_entry() {
-        let [none, many] = [0, SUFFIX].map(|suffix| raft(suffix, true).unwrap());
-        let (none, many) = (none.elected.unwrap(), many.elected.unwrap());
-        assert_eq!((many.delays, many.messages), (2, 7));
+        let [without_suffix, with_suffix] = [0, SUFFIX].map(|suffix| raft(suffix, true).unwrap());
+        let (without_suffix, with_suffix) = (
+            without_suffix.elected.unwrap(),
+            with_suffix.elected.unwrap(),
+        );
+        assert_eq!((with_suffix.delays, with_suffix.messages), (2, 7));
         // A longer log needs more bytes to encode its last index.
-        assert!(many.bytes <= none.bytes + 4, "{many:?} {none:?}");
+        assert!(
+            with_suffix.bytes <= without_suffix.bytes + 4,
+            "{with_suffix:?} {without_suffix:?}"
+        );
         assert_eq!(raft(SUFFIX, false).unwrap().elected, None);
     }
 
     #[test]
     fn multipaxos_elects_anybody_and_every_guarantee_moves_the_suffix() {
         for target_has_them in [true, false] {
-            let [none, many] = [0, SUFFIX].map(|n| multipaxos(n, target_has_them).unwrap());
-            let cost = many.elected.unwrap();
+            let [without_suffix, with_suffix] =
+                [0, SUFFIX].map(|n| multipaxos(n, target_has_them).unwrap());
+            let cost = with_suffix.elected.unwrap();
             assert_eq!((cost.delays, cost.messages), (2, 7));
-            let moved = cost.bytes - none.elected.unwrap().bytes;
+            let moved = cost.bytes - without_suffix.elected.unwrap().bytes;
             assert!((3 * ENTRIES..4 * ENTRIES).contains(&moved), "{moved}");
         }
     }

@@ -36,7 +36,7 @@ impl<T: Copy + Ord> PendingTimers<T> {
         for change in changes {
             // Fast path: a timer that every message resets is the latest change.
             match self.changes.last_mut() {
-                Some(known) if known.0 == change.0 => *known = change,
+                Some(existing) if existing.0 == change.0 => *existing = change,
                 _ => self.enter(change),
             }
         }
@@ -47,8 +47,11 @@ impl<T: Copy + Ord> PendingTimers<T> {
 
     fn enter(&mut self, change: Change<T>) {
         let newest = self.changes.iter_mut().rev().take(4);
-        match newest.into_iter().find(|(known, _)| *known == change.0) {
-            Some(known) => *known = change,
+        match newest
+            .into_iter()
+            .find(|(existing, _)| *existing == change.0)
+        {
+            Some(existing) => *existing = change,
             None => self.changes.push(change),
         }
     }
@@ -107,8 +110,8 @@ mod tests {
     use super::*;
 
     fn at(nanoseconds: u64) -> Option<RangeInclusive<Duration>> {
-        let moment = Duration::from_nanos(nanoseconds);
-        Some(moment..=moment)
+        let offset = Duration::from_nanos(nanoseconds);
+        Some(offset..=offset)
     }
 
     #[test]

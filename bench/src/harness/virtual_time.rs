@@ -56,10 +56,10 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             sync,
             ..Laboratory::default()
         };
-        Self::settled(nodes, laboratory)
+        Self::start_stable(nodes, laboratory)
     }
 
-    fn settled(nodes: u16, laboratory: Laboratory<A::Options>) -> Result<Self, String> {
+    fn start_stable(nodes: u16, laboratory: Laboratory<A::Options>) -> Result<Self, String> {
         let laboratory = Laboratory {
             nodes: usize::from(nodes),
             delay: DELAY,
@@ -89,14 +89,14 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             ..Laboratory::default()
         };
         let round = 2 * (laboratory.delay + laboratory.gather);
-        let mut cluster = Self::settled(nodes, laboratory)?;
+        let mut cluster = Self::start_stable(nodes, laboratory)?;
         let before = cluster.world.counts();
         for _ in 0..count {
-            let mut asked = Vec::new();
+            let mut requests = Vec::new();
             cluster
                 .load
-                .propose(1, &mut |node, request| asked.push((node, request)));
-            cluster.ask(asked, None)?;
+                .propose(1, &mut |node, request| requests.push((node, request)));
+            cluster.submit(requests, None)?;
             cluster.run_for(round)?;
         }
         let busy = cluster.world.counts();
@@ -121,15 +121,15 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     /// As [`decide`](Self::decide).
     pub fn bill(&mut self) -> Result<(Duration, Counts), String> {
         let before = self.world.counts();
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         self.load
-            .propose(1, &mut |node, request| asked.push((node, request)));
+            .propose(1, &mut |node, request| requests.push((node, request)));
         let start = self.world.now();
-        let proposer = asked.first().map(|(node, _)| *node);
-        let mut has_responded = self.ask(asked, proposer)?;
+        let proposer = requests.first().map(|(node, _)| *node);
+        let mut has_responded = self.submit(requests, proposer)?;
         if !has_responded {
-            self.run(LIMIT, |told, _, _| {
-                has_responded |= told
+            self.run(LIMIT, |events, _, _| {
+                has_responded |= events
                     .iter()
                     .any(|(node, event)| Some(*node) == proposer && L::is_answer(event));
                 has_responded
@@ -141,41 +141,41 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     }
 
     /// Delivers requests. Returns whether `proposer` got its response immediately.
-    fn ask(
+    fn submit(
         &mut self,
         requests: Vec<(NodeId, A::Request)>,
         proposer: Option<NodeId>,
     ) -> Result<bool, String> {
         for (node, request) in requests {
-            let place = usize::from(node.0) - 1;
+            let node_index = usize::from(node.0) - 1;
             self.world
-                .input(place, Input::Request(request))
+                .input(node_index, Input::Request(request))
                 .map_err(|e| e.to_string())?;
         }
-        let told = self.hear()?;
-        Ok(told
+        let events = self.deliver_events()?;
+        Ok(events
             .iter()
             .any(|(node, event)| Some(*node) == proposer && L::is_answer(event)))
     }
 
     /// Delivers events to the applications and their resulting requests to the nodes, until nothing
     /// more happens at this instant.
-    fn hear(&mut self) -> Result<Vec<(NodeId, A::Event)>, String> {
-        let mut heard = Vec::new();
+    fn deliver_events(&mut self) -> Result<Vec<(NodeId, A::Event)>, String> {
+        let mut observed = Vec::new();
         loop {
-            let told = self.world.take_told();
-            if told.is_empty() {
-                return Ok(heard);
+            let events = self.world.take_told();
+            if events.is_empty() {
+                return Ok(observed);
             }
-            for (node, event) in told {
+            for (node, event) in events {
                 let mut requests = Vec::new();
                 self.load
                     .told(node, event.clone(), &mut |request| requests.push(request));
-                heard.push((node, event));
+                observed.push((node, event));
                 for request in requests {
-                    let place = usize::from(node.0) - 1;
+                    let node_index = usize::from(node.0) - 1;
                     self.world
-                        .input(place, Input::Request(request))
+                        .input(node_index, Input::Request(request))
                         .map_err(|e| e.to_string())?;
                 }
             }
@@ -185,16 +185,16 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     fn run(
         &mut self,
         limit: Duration,
-        mut reached: impl FnMut(&[(NodeId, A::Event)], &L, &World<A>) -> bool,
+        mut is_done: impl FnMut(&[(NodeId, A::Event)], &L, &World<A>) -> bool,
     ) -> Result<(), String> {
         let end = self.world.now() + limit;
         loop {
-            let told = self.hear()?;
-            if reached(&told, &self.load, &self.world) {
+            let events = self.deliver_events()?;
+            if is_done(&events, &self.load, &self.world) {
                 return Ok(());
             }
-            let late = self.world.next().is_none_or(|next| next > end);
-            if late || self.world.step().map_err(|e| e.to_string())? == Step::Idle {
+            let is_past_deadline = self.world.next().is_none_or(|next| next > end);
+            if is_past_deadline || self.world.step().map_err(|e| e.to_string())? == Step::Idle {
                 return Err(format!(
                     "{} is not there after {limit:?} of virtual time",
                     A::NAME
@@ -209,7 +209,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         self.world.call_at(end, 0);
         while self.world.next().is_some_and(|next| next <= end) {
             self.world.step().map_err(|e| e.to_string())?;
-            self.hear()?;
+            self.deliver_events()?;
         }
         Ok(())
     }
@@ -319,19 +319,19 @@ pub fn staged(
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<Paxos>()?;
-    for (place, start) in starts.iter().enumerate() {
-        world.call_at(Time::ZERO + *start, place as u64);
+    for (node_index, start) in starts.iter().enumerate() {
+        world.call_at(Time::ZERO + *start, node_index as u64);
     }
     let ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (nodes as u64 - 1);
     while world.next().is_some_and(|next| next <= Time::ZERO + limit) {
-        if let Step::Called(place) = world.step().map_err(|e| e.to_string())? {
-            let request = duel_request(NodeId(place as u16 + 1));
+        if let Step::Called(node_index) = world.step().map_err(|e| e.to_string())? {
+            let request = duel_request(NodeId(node_index as u16 + 1));
             world
-                .input(place as usize, Input::Request(request))
+                .input(node_index as usize, Input::Request(request))
                 .map_err(|e| e.to_string())?;
         }
-        let told = world.take_told();
-        if told
+        let events = world.take_told();
+        if events
             .iter()
             .any(|(_, event)| matches!(event, register::Event::Chosen { .. }))
         {

@@ -137,17 +137,17 @@ mod tests {
     /// Records `(client, end in ms, outcome)` in turn by two workers. Client `i` takes `i + 1` ms.
     fn recorded(sites: usize, operations: &[(u32, u64, Outcome)]) -> Breakdown {
         let mut workers = [0, 1].map(|_| Breakdown::new(WINDOW, sites));
-        for (index, (client, ended, outcome)) in operations.iter().copied().enumerate() {
-            let took = Duration::from_millis(u64::from(client) + 1);
-            let ended = Duration::from_millis(ended);
+        for (index, (client, ended_at, outcome)) in operations.iter().copied().enumerate() {
+            let latency = Duration::from_millis(u64::from(client) + 1);
+            let ended_at = Duration::from_millis(ended_at);
             let sample = Sample {
-                intended: ended - took,
-                started: ended - took,
-                ended,
+                intended: ended_at - latency,
+                started: ended_at - latency,
+                ended: ended_at,
                 kind: if client < 2 { Kind::Write } else { Kind::Read },
                 outcome,
             };
-            workers[index % 2].record(client, &sample, Some(took));
+            workers[index % 2].record(client, &sample, Some(latency));
         }
         let [mut all, other] = workers;
         all.merge(&other);
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn progress_shows_an_outage_of_200_ms() {
-        let ends = (100..1_100).filter(|ms| !(220..420).contains(ms));
-        let operations: Vec<_> = ends.map(|ms| (0, ms, Outcome::Done)).collect();
+        let end_times = (100..1_100).filter(|ms| !(220..420).contains(ms));
+        let operations: Vec<_> = end_times.map(|ms| (0, ms, Outcome::Done)).collect();
         assert_eq!(
             recorded(0, &operations).progress()[..8],
             [50, 50, 20, 0, 0, 0, 30, 50]

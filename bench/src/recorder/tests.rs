@@ -12,17 +12,17 @@ const WINDOW: Window = Window {
     timeout: ms(500),
 };
 
-fn sample(intended: u64, started: u64, ended: u64, outcome: Outcome) -> Sample {
+fn sample(intended: u64, started: u64, ended_at: u64, outcome: Outcome) -> Sample {
     Sample {
         intended: ms(intended),
         started: ms(started),
-        ended: ms(ended),
+        ended: ms(ended_at),
         kind: Kind::Write,
         outcome,
     }
 }
 
-fn one(sample: Sample) -> Measured {
+fn measure_one(sample: Sample) -> Measured {
     let mut recorder = Recorder::new(WINDOW);
     recorder.issue(sample.intended);
     recorder.record(&sample);
@@ -31,7 +31,7 @@ fn one(sample: Sample) -> Measured {
 
 #[test]
 fn response_time_counts_from_the_intended_start() {
-    let measured = one(sample(2_000, 2_300, 2_310, Outcome::Done));
+    let measured = measure_one(sample(2_000, 2_300, 2_310, Outcome::Done));
     assert_eq!(measured.latency.max, 310_000);
     assert_eq!(measured.service.max, 10_000);
     assert_eq!(measured.writes.unwrap().max, 310_000);
@@ -43,7 +43,7 @@ fn operation_without_a_response_counts_as_the_timeout() {
     for outcome in [Outcome::Timeout, Outcome::Unknown] {
         // An unknown outcome can arrive early, but a broken connection must not improve the
         // latency.
-        let measured = one(sample(2_000, 2_000, 2_001, outcome));
+        let measured = measure_one(sample(2_000, 2_000, 2_001, outcome));
         assert_eq!(measured.counts.timeouts, 1);
         assert_eq!(measured.latency.p50, 500_000);
         assert_eq!(measured.throughput_ops, 0.0);
@@ -53,7 +53,7 @@ fn operation_without_a_response_counts_as_the_timeout() {
 #[test]
 fn quick_rejection_does_not_improve_the_latency() {
     for outcome in [Outcome::Failed, Outcome::Aborted] {
-        let measured = one(sample(2_000, 2_000, 2_001, outcome));
+        let measured = measure_one(sample(2_000, 2_000, 2_001, outcome));
         assert_eq!(measured.latency, Latency::default());
         assert_eq!(measured.counts.done, 0);
     }
@@ -61,7 +61,7 @@ fn quick_rejection_does_not_improve_the_latency() {
 
 #[test]
 fn operation_rejected_until_its_deadline_counts_as_the_timeout() {
-    let measured = one(sample(2_000, 2_000, 2_500, Outcome::Failed));
+    let measured = measure_one(sample(2_000, 2_000, 2_500, Outcome::Failed));
     assert_eq!((measured.counts.failed, measured.counts.timeouts), (1, 0));
     assert_eq!(measured.latency.p50, 500_000);
     assert_eq!(measured.service.p50, 500_000);
@@ -69,26 +69,29 @@ fn operation_rejected_until_its_deadline_counts_as_the_timeout() {
 
 #[test]
 fn warm_up_is_not_measured_and_a_drained_tail_is() {
-    let early = one(sample(999, 999, 1_100, Outcome::Done));
+    let early = measure_one(sample(999, 999, 1_100, Outcome::Done));
     assert_eq!(early.counts.done, 0);
     assert_eq!(
         early.throughput_ops, 0.25,
         "it ended within the measured time"
     );
-    let late = one(sample(4_999, 4_999, 5_200, Outcome::Done));
-    assert_eq!(late.counts.done, 1);
-    assert_eq!(late.latency.max, 201_000);
-    assert_eq!(late.throughput_ops, 0.0, "it ended after the measured time");
-    let after = one(sample(5_000, 5_000, 5_001, Outcome::Done));
+    let after_window = measure_one(sample(4_999, 4_999, 5_200, Outcome::Done));
+    assert_eq!(after_window.counts.done, 1);
+    assert_eq!(after_window.latency.max, 201_000);
+    assert_eq!(
+        after_window.throughput_ops, 0.0,
+        "it ended after the measured time"
+    );
+    let after = measure_one(sample(5_000, 5_000, 5_001, Outcome::Done));
     assert_eq!(after.counts.done, 0);
 }
 
 #[test]
 fn the_timeline_has_a_point_for_every_second_and_shows_an_outage() {
     let mut recorder = Recorder::new(WINDOW);
-    for at in [1_000, 1_200, 4_900] {
-        recorder.issue(ms(at));
-        recorder.record(&sample(at, at, at + 10, Outcome::Done));
+    for start_ms in [1_000, 1_200, 4_900] {
+        recorder.issue(ms(start_ms));
+        recorder.record(&sample(start_ms, start_ms, start_ms + 10, Outcome::Done));
     }
     let counts: Vec<_> = recorder
         .measured()
@@ -122,7 +125,7 @@ fn merged_recorders_equal_a_single_recorder() {
 
 #[test]
 fn the_histogram_can_be_read_back() {
-    let measured = one(sample(2_000, 2_000, 2_123, Outcome::Done));
+    let measured = measure_one(sample(2_000, 2_000, 2_123, Outcome::Done));
     let bytes = STANDARD.decode(&measured.histogram).unwrap();
     let read: Histogram<u64> = Deserializer::new().deserialize(&mut &bytes[..]).unwrap();
     assert_eq!(read.len(), 1);
@@ -133,11 +136,11 @@ fn the_histogram_can_be_read_back() {
 fn littles_law_holds_for_a_closed_loop_unless_it_loses_operations() {
     let mut recorder = Recorder::new(WINDOW);
     for client in 0..8 {
-        let mut at = client;
-        while at < 5_000 {
-            recorder.issue(ms(at));
-            recorder.record(&sample(at, at, at + 20, Outcome::Done));
-            at += 20;
+        let mut start_ms = client;
+        while start_ms < 5_000 {
+            recorder.issue(ms(start_ms));
+            recorder.record(&sample(start_ms, start_ms, start_ms + 20, Outcome::Done));
+            start_ms += 20;
         }
     }
     let measured = recorder.measured();
@@ -157,7 +160,7 @@ fn littles_law_holds_for_a_closed_loop_unless_it_loses_operations() {
 
 #[test]
 fn latency_above_the_timeout_is_recorded_unchanged() {
-    let measured = one(sample(1_000, 60_000, 60_001, Outcome::Done));
+    let measured = measure_one(sample(1_000, 60_000, 60_001, Outcome::Done));
     assert_eq!(measured.latency.max, 59_001_000);
 }
 

@@ -13,13 +13,13 @@ const TRIM_FROM: usize = 8;
 /// The ratio of two independent series. The interval misses the true ratio with probability
 /// `alpha`. None unless both have two samples, and all samples are positive and finite.
 pub(crate) fn ratio(samples: &[f64], base: &[f64], alpha: f64) -> Option<Estimate> {
-    let (above, below) = (LogMean::of(samples)?, LogMean::of(base)?);
-    let variance = above.variance + below.variance;
+    let (numerator, denominator) = (LogMean::of(samples)?, LogMean::of(base)?);
+    let variance = numerator.variance + denominator.variance;
     // The Welch-Satterthwaite equation, because a change may also change the variance.
     let weight = |mean: &LogMean| mean.variance.powi(2) / f64::from(mean.degrees);
-    let degrees = variance.powi(2) / (weight(&above) + weight(&below));
+    let degrees = variance.powi(2) / (weight(&numerator) + weight(&denominator));
     let difference = LogMean {
-        value: above.value - below.value,
+        value: numerator.value - denominator.value,
         variance,
         degrees: degrees.round().max(1.0) as u32,
     };
@@ -55,15 +55,17 @@ impl LogMean {
         }
         logs.sort_unstable_by(f64::total_cmp);
         let trimmed = if count < TRIM_FROM { 0 } else { count / 5 };
-        let kept = &logs[trimmed..count - trimmed];
-        let degrees = kept.len() - 1;
+        let trimmed_logs = &logs[trimmed..count - trimmed];
+        let degrees = trimmed_logs.len() - 1;
         // The variance of the kept samples alone would understate the error.
-        let winsorized = logs.iter().map(|log| log.clamp(kept[0], kept[degrees]));
+        let winsorized = logs
+            .iter()
+            .map(|log| log.clamp(trimmed_logs[0], trimmed_logs[degrees]));
         let centre = winsorized.clone().sum::<f64>() / count as f64;
         let squares: f64 = winsorized.map(|log| (log - centre).powi(2)).sum();
         Some(Self {
-            value: kept.iter().sum::<f64>() / kept.len() as f64,
-            variance: squares / (kept.len() * degrees) as f64,
+            value: trimmed_logs.iter().sum::<f64>() / trimmed_logs.len() as f64,
+            variance: squares / (trimmed_logs.len() * degrees) as f64,
             degrees: degrees as u32,
         })
     }

@@ -85,18 +85,18 @@ mod tests {
     #[test]
     fn cause_repeated_by_its_error_is_printed_once() {
         #[derive(Debug)]
-        struct Repeats(std::io::Error);
-        impl fmt::Display for Repeats {
+        struct RepeatsSource(std::io::Error);
+        impl fmt::Display for RepeatsSource {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "reading a key: {}", self.0)
             }
         }
-        impl std::error::Error for Repeats {
+        impl std::error::Error for RepeatsSource {
             fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
                 Some(&self.0)
             }
         }
-        let error = anyhow::Error::new(Repeats(std::io::Error::other("denied")));
+        let error = anyhow::Error::new(RepeatsSource(std::io::Error::other("denied")));
         assert_eq!(one_line(&error), "reading a key: denied");
     }
 }

@@ -32,7 +32,7 @@ use tokio::{
 static IS_HANDLED: AtomicBool = AtomicBool::new(false);
 
 /// The signals that end a command.
-struct Stops {
+struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
     /// Arrives when the terminal is closed or its connection breaks. `None` if the signal was
@@ -40,7 +40,7 @@ struct Stops {
     hangup: Option<Signal>,
 }
 
-impl Stops {
+impl StopSignals {
     fn new() -> io::Result<Self> {
         let hangup = match ignores_hangup() {
             true => None,
@@ -53,18 +53,18 @@ impl Stops {
     }
 
     fn without_hangup() -> io::Result<Self> {
-        let stops = Self {
+        let signals = Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: None,
         };
         // Set this last, or a signal in between would be lost.
         IS_HANDLED.store(true, SeqCst);
-        Ok(stops)
+        Ok(signals)
     }
 
     /// Waits for any of the signals.
-    async fn any(&mut self) {
+    async fn recv_any(&mut self) {
         let hangup = self.hangup.as_mut();
         let hung_up = async {
             match hangup {
@@ -86,7 +86,7 @@ impl Stops {
         tokio::select! {
             // Do not begin the work if a signal has arrived already.
             biased;
-            () = self.any() => Ok(INTERRUPTED),
+            () = self.recv_any() => Ok(INTERRUPTED),
             status = work => status,
         }
     }
@@ -176,14 +176,14 @@ impl ReloadRequests {
 /// # Errors
 /// If the signals cannot be handled.
 pub fn terminated() -> anyhow::Result<impl Future<Output = ()>> {
-    let mut stops = Stops::without_hangup()?;
-    Ok(async move { stops.any().await })
+    let mut signals = StopSignals::without_hangup()?;
+    Ok(async move { signals.recv_any().await })
 }
 
 /// The signal handlers of a command that must clean up. A signal does not end the process, but
 /// interrupts the work that the handler runs, now or next.
 pub struct Handler {
-    stops: Stops,
+    signals: StopSignals,
     runtime: Runtime,
 }
 
@@ -195,8 +195,8 @@ impl Handler {
     pub fn install() -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.context("starting the runtime")?;
-        let stops = runtime.block_on(async { Stops::new() })?;
-        Ok(Self { stops, runtime })
+        let signals = runtime.block_on(async { StopSignals::new() })?;
+        Ok(Self { signals, runtime })
     }
 
     /// Runs one step of a command, which returns an exit status. A signal drops the step, and with
@@ -206,7 +206,7 @@ impl Handler {
     /// # Errors
     /// Those of `work`.
     pub fn step(&mut self, work: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
-        let interruptible = self.stops.interrupt(boxed(work));
+        let interruptible = self.signals.interrupt(boxed(work));
         self.runtime.block_on(boxed(interruptible))
     }
 
@@ -232,10 +232,10 @@ impl Handler {
         self.runtime.block_on(boxed(async {
             // A signal that arrived while the work ended is not meant for the clean-up. Nor is
             // SIGHUP: when a connection breaks, the kernel sends it, and then the shell again.
-            let mut stops = Stops::without_hangup()?;
+            let mut signals = StopSignals::without_hangup()?;
             tokio::select! {
                 () = clean_up => {}
-                () = stops.any() => {}
+                () = signals.recv_any() => {}
             }
             status
         }))
@@ -251,10 +251,10 @@ pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
     let stopped = Arc::new(AtomicBool::new(false));
     let runtime = background()?;
     // Install the handlers now, not only once the task runs.
-    let mut stops = runtime.block_on(async { Stops::new() })?;
+    let mut signals = runtime.block_on(async { StopSignals::new() })?;
     let stop = Arc::clone(&stopped);
     runtime.spawn(async move {
-        stops.any().await;
+        signals.recv_any().await;
         stop.store(true, SeqCst);
     });
     Ok(work(&stopped))
@@ -268,14 +268,14 @@ pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
 pub async fn computed<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<T> {
-    let (answer, answered) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let compute = move || {
         // If the receiver is gone, the command has exited.
-        let _ = answer.send(work());
+        let _ = sender.send(work());
     };
     let thread = thread::Builder::new().spawn(compute);
     thread.context("starting a thread")?;
-    answered.await.context("a computation panicked")
+    receiver.await.context("a computation panicked")
 }
 
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -292,7 +292,7 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + 'a) -> Boxed<'a, T> {
 /// Those of `work`; and when the signals cannot be handled.
 pub async fn unless_stopped(work: Boxed<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
     // Install the handlers first: the work may write keys before its first await.
-    Stops::new()?.interrupt(work).await
+    StopSignals::new()?.interrupt(work).await
 }
 
 #[cfg(test)]
@@ -304,13 +304,13 @@ mod tests {
     #[test]
     fn a_command_that_ends_does_not_wait_for_its_computation() {
         let (_release, released) = mpsc::channel::<()>();
-        let is_through = Arc::new(AtomicBool::new(false));
-        let through = Arc::clone(&is_through);
+        let is_finished = Arc::new(AtomicBool::new(false));
+        let finished_flag = Arc::clone(&is_finished);
         let handler = Handler::install().expect("signals can be handled");
         let status = handler.run(async {
             let work = move || {
                 let _ = released.recv_timeout(Duration::from_secs(20));
-                through.store(true, SeqCst);
+                finished_flag.store(true, SeqCst);
             };
             tokio::select! {
                 biased;
@@ -322,7 +322,7 @@ mod tests {
         // The status may be `INTERRUPTED`, because the signal of the test below reaches the whole
         // process.
         status.expect("signals can be handled");
-        assert!(!is_through.load(SeqCst), "it was waited for");
+        assert!(!is_finished.load(SeqCst), "it was waited for");
     }
 
     #[test]

@@ -3,13 +3,13 @@
 /// The entry of `names` that a word means, exactly or in another common spelling.
 pub fn known<'a>(word: &str, names: &[&'a str]) -> Option<&'a str> {
     let exact = names.iter().find(|name| **name == word);
-    let alike = || names.iter().find(|name| plain(name) == plain(word));
-    exact.or_else(alike).copied()
+    let find_similar = || names.iter().find(|name| plain(name) == plain(word));
+    exact.or_else(find_similar).copied()
 }
 
 /// A name without the differences between usual spellings: `Multi-Paxos`, `2PC`, `two-phase commit`.
 fn plain(name: &str) -> String {
-    let letters = name.chars().filter(|letter| letter.is_alphanumeric());
+    let letters = name.chars().filter(|character| character.is_alphanumeric());
     let name: String = letters.flat_map(char::to_lowercase).collect();
     let name = name.trim_end_matches("commit");
     match name {
@@ -20,13 +20,14 @@ fn plain(name: &str) -> String {
 }
 
 /// `; did you mean …?` when a word is similar to a known one; otherwise empty.
-pub fn meant<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub fn meant<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
-    let near = |known: &'a str| (strsim::damerau_levenshtein(&word, known), known);
+    let with_distance =
+        |candidate: &'a str| (strsim::damerau_levenshtein(&word, candidate), candidate);
     // Up to a third of the letters may be wrong.
-    match known.into_iter().map(near).min() {
-        Some((far, known)) if far <= (word.chars().count() / 3).max(1) => {
-            format!("; did you mean {known}?")
+    match candidates.into_iter().map(with_distance).min() {
+        Some((distance, candidate)) if distance <= (word.chars().count() / 3).max(1) => {
+            format!("; did you mean {candidate}?")
         }
         _ => String::new(),
     }

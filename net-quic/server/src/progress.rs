@@ -19,14 +19,14 @@ const LINE_EVERY: Duration = Duration::from_secs(5);
 pub struct Progress {
     bar: Option<ProgressBar>,
     total: u64,
-    what: String,
-    said: Instant,
+    label: String,
+    printed_at: Instant,
 }
 
 impl Progress {
-    /// Begins the action `what` with `total` steps of `unit` (such as `seeds`).
-    pub fn new(what: impl Into<String>, total: u64, unit: &str) -> Self {
-        let what = what.into();
+    /// Begins the action `label` with `total` steps of `unit` (such as `seeds`).
+    pub fn new(label: impl Into<String>, total: u64, unit: &str) -> Self {
+        let label = label.into();
         let bar = Terminal::of_errors().has_bars.then(|| {
             let bar =
                 ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::stderr_with_hz(8));
@@ -35,17 +35,17 @@ impl Progress {
             if let Ok(style) = ProgressStyle::with_template(&template) {
                 bar.set_style(style);
             }
-            bar.set_prefix(what.clone());
+            bar.set_prefix(label.clone());
             bar
         });
         if bar.is_none() {
-            crate::output::eshowln!("{what}: {total} {unit}");
+            crate::output::eshowln!("{label}: {total} {unit}");
         }
         Self {
             bar,
             total,
-            what,
-            said: Instant::now(),
+            label,
+            printed_at: Instant::now(),
         }
     }
 
@@ -56,9 +56,9 @@ impl Progress {
                 bar.set_position(position);
                 bar.set_message(message.to_owned());
             }
-            None if self.said.elapsed() >= LINE_EVERY => {
-                self.said = Instant::now();
-                crate::output::eshowln!("{}: {position}/{} {message}", self.what, self.total);
+            None if self.printed_at.elapsed() >= LINE_EVERY => {
+                self.printed_at = Instant::now();
+                crate::output::eshowln!("{}: {position}/{} {message}", self.label, self.total);
             }
             None => {}
         }
@@ -69,7 +69,7 @@ impl Progress {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
-        crate::output::eshowln!("{}: {message}", self.what);
+        crate::output::eshowln!("{}: {message}", self.label);
     }
 }
 
@@ -95,8 +95,8 @@ impl Activity {
     ) -> Self {
         let (steps, received) = mpsc::channel();
         let report = move || {
-            let began = Instant::now();
-            let mut due = began + interval;
+            let started_at = Instant::now();
+            let mut due = started_at + interval;
             loop {
                 match received.recv_timeout(due.saturating_duration_since(Instant::now())) {
                     Ok(next) => step = next,
@@ -104,7 +104,7 @@ impl Activity {
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
                 if Instant::now() >= due {
-                    output(&step, began.elapsed());
+                    output(&step, started_at.elapsed());
                     due = Instant::now() + interval;
                 }
             }

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 /// Puts a word in single quotes if it contains white space or shell metacharacters.
 pub fn quoted(word: &str) -> Cow<'_, str> {
-    let is_plain = |letter: char| letter.is_alphanumeric() || "-_./:=,@%+".contains(letter);
+    let is_plain =
+        |character: char| character.is_alphanumeric() || "-_./:=,@%+".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         return Cow::Borrowed(word);
     }

@@ -123,33 +123,33 @@ pub fn take_name() {
 }
 
 /// Reports this node's address to the parent.
-pub fn report_ready(place: NodeAddress) -> anyhow::Result<()> {
-    say(&Ready { ready: place }).context("telling the parent that the node is ready")
+pub fn report_ready(address: NodeAddress) -> anyhow::Result<()> {
+    print_json_line(&Ready { ready: address }).context("telling the parent that the node is ready")
 }
 
-fn say(what: &impl Serialize) -> anyhow::Result<()> {
+fn print_json_line(message: &impl Serialize) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
-    serde_json::to_writer(&mut out, what)?;
+    serde_json::to_writer(&mut out, message)?;
     writeln!(out)?;
     Ok(out.flush()?)
 }
 
 /// Receives disk commands on a separate thread until the parent exits, and then kills this process
-/// if `ends_with_parent`. `obey` executes a command, and returns whether the previous fault was
+/// if `ends_with_parent`. `execute` executes a command, and returns whether the previous fault was
 /// still pending.
 pub fn serve_disk_commands(
     ends_with_parent: bool,
-    mut obey: impl FnMut(&str) -> Result<bool, String> + Send + 'static,
+    mut execute: impl FnMut(&str) -> Result<bool, String> + Send + 'static,
 ) -> anyhow::Result<()> {
-    let hear = move || {
+    let read_commands = move || {
         for line in std::io::stdin().lines().map_while(Result::ok) {
             let command = serde_json::from_str(&line).map_err(|error| error.to_string());
-            let obeyed = command.and_then(|DiskCommand { disk }| obey(&disk));
+            let result = command.and_then(|DiskCommand { disk }| execute(&disk));
             let response = DiskAnswer {
-                waited: obeyed == Ok(true),
-                refused: obeyed.err(),
+                waited: result == Ok(true),
+                refused: result.err(),
             };
-            if say(&response).is_err() {
+            if print_json_line(&response).is_err() {
                 break;
             }
         }
@@ -161,7 +161,7 @@ pub fn serve_disk_commands(
     // The thread is never joined: it reads until the parent exits, and the node may exit first.
     std::thread::Builder::new()
         .name("disk commands".to_owned())
-        .spawn(hear)
+        .spawn(read_commands)
         .context("starting a thread")?;
     Ok(())
 }

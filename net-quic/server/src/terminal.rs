@@ -45,10 +45,10 @@ mod tests {
             (true, Some("dumb"), None, false, false),
             (false, Some("xterm"), None, false, false),
         ] {
-            let [term_value, wish] = [term, no_color].map(|value| value.map(OsStr::new));
-            let terminal = Terminal::new(is_terminal, term_value, wish);
-            let shown = (terminal.has_bars, terminal.has_colours);
-            assert_eq!(shown, (bars, colours), "{term:?}, {no_color:?}");
+            let [term_value, no_color_value] = [term, no_color].map(|value| value.map(OsStr::new));
+            let terminal = Terminal::new(is_terminal, term_value, no_color_value);
+            let capabilities = (terminal.has_bars, terminal.has_colours);
+            assert_eq!(capabilities, (bars, colours), "{term:?}, {no_color:?}");
         }
     }
 }

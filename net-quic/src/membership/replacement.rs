@@ -127,7 +127,8 @@ impl<'a> DiskReplacement<'a> {
             deadline::within(options.timeout),
         );
         let (mut survey, mut memberships) = (Survey::without(node), BTreeMap::new());
-        let has_leader = |seen: &Membership| seen.leaders.iter().any(|leader| *leader != node);
+        let has_leader =
+            |candidate: &Membership| candidate.leaders.iter().any(|leader| *leader != node);
         for &group in &groups {
             let membership = loop {
                 if let Some(membership) = survey.members(operator, group).await.filter(has_leader) {

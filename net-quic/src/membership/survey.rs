@@ -34,7 +34,7 @@ impl MemberInfo {
     /// Whether the member is known to run on `disk`.
     pub(super) fn has_disk(&self, disk: DiskId) -> bool {
         match self.disk {
-            Some(listed) => listed == disk,
+            Some(listed_disk) => listed_disk == disk,
             None => self.recorded_disks.iter().eq([&disk]),
         }
     }
@@ -63,11 +63,11 @@ impl Membership {
         // A left-out replica starts with the initial members minus itself, so prefer other replicas
         // at the same index. Among those, only the leader knows which voters are still outgoing.
         let ranked = statuses.iter().filter_map(|status| {
-            let (members, leads) = (
+            let (members, is_leader) = (
                 status.members()?,
                 status.leader() == Some(NodeId(status.node)),
             );
-            Some(((members.index, !status.is_left_out(), leads), members))
+            Some(((members.index, !status.is_left_out(), is_leader), members))
         });
         let (_, newest) = ranked.max_by_key(|(rank, _)| *rank)?;
         let info = |member: &MemberStatus, votes| {
@@ -125,7 +125,7 @@ impl Client {
 }
 
 /// A running node starts its next group within this time.
-const GROUP_STARTS_WITHIN: Duration = Duration::from_secs(5);
+const GROUP_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Queries nodes about one group after another, waiting only once for each node that is down.
 #[derive(Default)]
@@ -144,63 +144,64 @@ impl Survey {
     /// The newest membership of `group` that any node reports, if any.
     pub(super) async fn members(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
         let group = client.group(group);
-        let ask = |node| group.status(node, STATUS_TIMEOUT);
-        self.ask_each(client.nodes().collect(), ask).await
+        let fetch_status = |node| group.status(node, STATUS_TIMEOUT);
+        self.query_each(client.nodes().collect(), fetch_status)
+            .await
     }
 
     /// Like `members`, but waits for the group to start. A node responds before it has started all
     /// its groups.
     async fn once_started(&mut self, client: &Client, group: GroupId) -> Option<Membership> {
         let group = client.group(group);
-        let ask = |node| group.status(node, STATUS_TIMEOUT);
-        self.ask_until_shown(&client.nodes().collect::<Vec<_>>(), ask)
+        let fetch_status = |node| group.status(node, STATUS_TIMEOUT);
+        self.poll_until_reported(&client.nodes().collect::<Vec<_>>(), fetch_status)
             .await
     }
 
-    async fn ask_until_shown<F: Future<Output = StatusResult>>(
+    async fn poll_until_reported<F: Future<Output = StatusResult>>(
         &mut self,
         nodes: &[NodeId],
-        ask: impl Fn(NodeId) -> F,
+        fetch_status: impl Fn(NodeId) -> F,
     ) -> Option<Membership> {
-        let until = Instant::now() + GROUP_STARTS_WITHIN;
+        let until = Instant::now() + GROUP_START_TIMEOUT;
         loop {
-            let seen = self.ask_each(nodes.to_vec(), &ask).await;
+            let membership = self.query_each(nodes.to_vec(), &fetch_status).await;
             let is_down = nodes.iter().all(|node| self.silent.contains(node));
-            if seen.is_some() || is_down || Instant::now() >= until {
-                return seen;
+            if membership.is_some() || is_down || Instant::now() >= until {
+                return membership;
             }
-            sleep(GROUP_STARTS_WITHIN / 100).await;
+            sleep(GROUP_START_TIMEOUT / 100).await;
         }
     }
 
-    async fn ask_each<F: Future<Output = StatusResult>>(
+    async fn query_each<F: Future<Output = StatusResult>>(
         &mut self,
-        mut left: Vec<NodeId>,
-        ask: impl Fn(NodeId) -> F,
+        mut remaining: Vec<NodeId>,
+        fetch_status: impl Fn(NodeId) -> F,
     ) -> Option<Membership> {
-        left.retain(|node| !self.silent.contains(node));
+        remaining.retain(|node| !self.silent.contains(node));
         let mut newest = None;
         // Try twice: the first request to a distant node may time out while connecting, and the
         // second reuses the connection.
         for _ in 0..2 {
-            let (mut seen, mut silent) = (Vec::new(), Vec::new());
+            let (mut statuses, mut silent) = (Vec::new(), Vec::new());
             // Concurrently, because each node that is down takes a full timeout.
-            let responses = join_all(left.iter().map(|node| ask(*node))).await;
-            for (node, response) in left.into_iter().zip(responses) {
+            let responses = join_all(remaining.iter().map(|node| fetch_status(*node))).await;
+            for (node, response) in remaining.into_iter().zip(responses) {
                 match response {
-                    Ok(status) => seen.push(status),
+                    Ok(status) => statuses.push(status),
                     // The node is running but has no replica of this group.
                     Err(CallError::Denied(_)) => {}
                     Err(_) => silent.push(node),
                 }
             }
-            left = silent;
-            newest = Membership::newest(&seen);
+            remaining = silent;
+            newest = Membership::newest(&statuses);
             if newest.is_some() {
                 break;
             }
         }
-        self.silent.extend(left);
+        self.silent.extend(remaining);
         newest
     }
 }
@@ -245,17 +246,19 @@ pub(super) mod tests {
         let starts = parse(json!({ "node": 3, "leader": null, "members": null }));
         assert_eq!(left_out(&starts), None, "its disk may be sound");
         // The group's membership has not changed since it was created.
-        let seen = [status(Some(1), &[1, 2, 3]), status(None, &[1, 2])];
-        let seen = Membership::newest(&seen).expect("both have members");
-        assert!(seen.members.contains_key(&NodeId(3)) && seen.left_out.contains(&NodeId(3)));
+        let statuses = [status(Some(1), &[1, 2, 3]), status(None, &[1, 2])];
+        let membership = Membership::newest(&statuses).expect("both have members");
+        assert!(
+            membership.members.contains_key(&NodeId(3)) && membership.left_out.contains(&NodeId(3))
+        );
     }
 
     /// Otherwise no node could be added to a cluster with a one-second round trip.
     #[tokio::test]
     async fn far_nodes_are_asked_again_once_they_are_connected() {
-        let (mut survey, asked) = (Survey::default(), RefCell::new(BTreeSet::new()));
-        let ask = |node: NodeId| {
-            let is_first = asked.borrow_mut().insert(node);
+        let (mut survey, queried) = (Survey::default(), RefCell::new(BTreeSet::new()));
+        let fetch_status = |node: NodeId| {
+            let is_first = queried.borrow_mut().insert(node);
             std::future::ready(match is_first || node == NodeId(2) {
                 true => Err(CallError::Timeout),
                 false => Ok(parse(
@@ -263,8 +266,13 @@ pub(super) mod tests {
                 )),
             })
         };
-        let seen = survey.ask_each((1..=3).map(NodeId).collect(), ask).await;
-        assert_eq!(seen.map(|seen| seen.index), Some(Index(7)));
+        let membership = survey
+            .query_each((1..=3).map(NodeId).collect(), fetch_status)
+            .await;
+        assert_eq!(
+            membership.map(|membership| membership.index),
+            Some(Index(7))
+        );
         assert_eq!(survey.silent, [NodeId(2)].into(), "it is down");
     }
 
@@ -272,10 +280,10 @@ pub(super) mod tests {
     /// were down.
     #[tokio::test(start_paused = true)]
     async fn a_group_that_its_nodes_are_about_to_start_is_waited_for() {
-        let (began, nodes) = (Instant::now(), [1, 2].map(NodeId));
+        let (started_at, nodes) = (Instant::now(), [1, 2].map(NodeId));
         let starts = |after: Duration| {
             move |_| {
-                std::future::ready(match began.elapsed() < after {
+                std::future::ready(match started_at.elapsed() < after {
                     true => Err(CallError::Denied("no replica of this group".into())),
                     false => Ok(parse(
                         json!({ "members": { "index": 7, "voters": [{ "node": 1 }] } }),
@@ -284,23 +292,23 @@ pub(super) mod tests {
             }
         };
         let mut survey = Survey::default();
-        let soon = survey.ask_until_shown(&nodes, starts(Duration::from_secs(1)));
-        assert!(soon.await.is_some());
-        let never = survey.ask_until_shown(&nodes, starts(Duration::MAX));
-        assert!(never.await.is_none());
+        let quick_start = survey.poll_until_reported(&nodes, starts(Duration::from_secs(1)));
+        assert!(quick_start.await.is_some());
+        let no_start = survey.poll_until_reported(&nodes, starts(Duration::MAX));
+        assert!(no_start.await.is_none());
         let before = Instant::now();
         let down = |_| std::future::ready(Err(CallError::Timeout));
-        assert!(survey.ask_until_shown(&nodes, down).await.is_none());
+        assert!(survey.poll_until_reported(&nodes, down).await.is_none());
         assert_eq!(before.elapsed(), Duration::ZERO);
     }
 
     /// Otherwise the node would cost seconds for each of thousands of groups.
     #[tokio::test]
     async fn a_node_that_is_down_is_asked_about_one_group_only() {
-        let (mut survey, asked) = (Survey::default(), RefCell::new(Vec::new()));
+        let (mut survey, queried) = (Survey::default(), RefCell::new(Vec::new()));
         for group in 1..=3_u64 {
-            let ask = |node: NodeId| {
-                asked.borrow_mut().push((group, node.0));
+            let fetch_status = |node: NodeId| {
+                queried.borrow_mut().push((group, node.0));
                 std::future::ready(match node.0 {
                     1 => Err(CallError::Denied("no replica of this group".into())),
                     2 => Err(CallError::Timeout),
@@ -309,12 +317,17 @@ pub(super) mod tests {
                     )),
                 })
             };
-            let seen = survey.ask_each((1..=3).map(NodeId).collect(), ask).await;
-            assert_eq!(seen.map(|seen| seen.index), Some(Index(group)));
+            let membership = survey
+                .query_each((1..=3).map(NodeId).collect(), fetch_status)
+                .await;
+            assert_eq!(
+                membership.map(|membership| membership.index),
+                Some(Index(group))
+            );
         }
-        let asked = asked.into_inner();
+        let queried = queried.into_inner();
         assert_eq!(
-            asked,
+            queried,
             [(1, 1), (1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 3)]
         );
     }

@@ -66,7 +66,7 @@ const OUTGROWN_AFTER: Duration = Duration::from_secs(2);
 /// The content of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Record {
-    named: BTreeSet<NodeId>,
+    with_named_disks: BTreeSet<NodeId>,
     confirmed: BTreeSet<NodeId>,
     groups: BTreeSet<GroupId>,
     grown: BTreeSet<GroupId>,
@@ -74,10 +74,10 @@ struct Record {
 
 impl Record {
     /// Those of the `others` initial members whose confirmation a replica of `group` still needs.
-    fn awaited(&self, group: GroupId, others: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    fn unconfirmed_members(&self, group: GroupId, others: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         // Named disks count only all together: two blank nodes that name only the survivor's disk
         // would confirm each other.
-        if others.is_subset(&self.named) || self.groups.contains(&group) {
+        if others.is_subset(&self.with_named_disks) || self.groups.contains(&group) {
             return BTreeSet::new();
         }
         others - &self.confirmed
@@ -90,13 +90,13 @@ impl Record {
         let groups = |groups: &BTreeSet<GroupId>| -> String {
             groups.iter().map(|group| format!(" {}", group.0)).collect()
         };
-        let (named, confirmed) = (nodes(&self.named), nodes(&self.confirmed));
+        let (named_nodes, confirmed) = (nodes(&self.with_named_disks), nodes(&self.confirmed));
         let grown = match self.grown.is_empty() {
             true => String::new(),
             false => format!("grown{}\n", groups(&self.grown)),
         };
         let groups = groups(&self.groups);
-        format!("named{named}\nconfirmed{confirmed}\ngroups{groups}\n{grown}")
+        format!("named{named_nodes}\nconfirmed{confirmed}\ngroups{groups}\n{grown}")
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -106,7 +106,7 @@ impl Record {
         }
         let mut lines = text.strip_suffix('\n')?.lines();
         Some(Self {
-            named: list(lines.next()?, "named", NodeId)?,
+            with_named_disks: list(lines.next()?, "named", NodeId)?,
             confirmed: list(lines.next()?, "confirmed", NodeId)?,
             groups: list(lines.next()?, "groups", GroupId)?,
             grown: list(lines.next().unwrap_or("grown"), "grown", GroupId)?,
@@ -165,7 +165,7 @@ pub(super) fn note_named(
         return Ok(());
     };
     let mut record = before.clone();
-    record.named.extend(nodes);
+    record.with_named_disks.extend(nodes);
     match record == before {
         true => Ok(()),
         false => record.write(directory),
@@ -184,20 +184,20 @@ pub(super) struct Confirmations {
 
 impl Confirmations {
     /// Reads the file, or creates it if the log `is_blank`. Must be called before the node learns
-    /// any disk from a peer: until then the known disks are those that the operator has `named`.
+    /// any disk from a peer: until then the known disks are those that the operator has named.
     ///
     /// Returns None if no replica has to wait. Blocks on the disk.
     pub(super) fn open(
         directory: &DataDirectory,
         is_blank: bool,
-        named: BTreeSet<NodeId>,
+        named_nodes: BTreeSet<NodeId>,
     ) -> Result<Option<Arc<Self>>, StartError> {
         let record = match Record::read(directory)? {
             Some(record) => record,
             None if !is_blank => return Ok(None),
             None => {
                 let record = Record {
-                    named,
+                    with_named_disks: named_nodes,
                     ..Record::default()
                 };
                 record.write(directory)?;
@@ -219,15 +219,15 @@ impl Confirmations {
     async fn replace(
         self: &Arc<Self>,
         record: Record,
-        writing: &Arc<Semaphore>,
+        writers: &Arc<Semaphore>,
     ) -> Result<(), StartError> {
         if record == *self.stored() {
             return Ok(());
         }
-        let (confirmations, writing) = (Arc::clone(self), Arc::clone(writing));
+        let (confirmations, writers) = (Arc::clone(self), Arc::clone(writers));
         blocking(move || {
             // After the endpoint has shut down, another node may own the directory.
-            let _permit = writing.try_acquire().map_err(io::Error::other)?;
+            let _permit = writers.try_acquire().map_err(io::Error::other)?;
             // Write before updating `stored`: a replica that finds its confirmations there does not
             // wait, so they must be durable by then.
             record.write(&confirmations.directory)?;
@@ -241,7 +241,7 @@ impl Confirmations {
     /// later members may be down.
     pub(super) fn track_growth(self: &Arc<Self>, endpoint: &Endpoint, node: NodeId) {
         let (this, bootstrap) = (Arc::clone(self), Arc::clone(endpoint.bootstrap()));
-        let writing = endpoint.directory_writers();
+        let writers = endpoint.directory_writers();
         for group in &self.stored().grown {
             bootstrap.growth.insert(*group);
         }
@@ -250,16 +250,16 @@ impl Confirmations {
             loop {
                 bootstrap.growth.observed.notified().await;
                 sleep(OUTGROWN_AFTER).await;
-                let mut outgrown = bootstrap.growth.grown();
-                outgrown.retain(|group| bootstrap.doubt(*group, node) == Some(Doubt::Outgrown));
-                if let Some(group) = outgrown.first().filter(|_| !has_warned) {
+                let mut grown_groups = bootstrap.growth.grown();
+                grown_groups.retain(|group| bootstrap.doubt(*group, node) == Some(Doubt::Outgrown));
+                if let Some(group) = grown_groups.first().filter(|_| !has_warned) {
                     tracing::warn!(group = group.0, "{}", Doubt::Outgrown);
                     has_warned = true;
                 }
                 let _only_writer = this.received.lock().await;
                 let mut record = this.stored().clone();
-                record.grown.append(&mut outgrown);
-                if this.replace(record, &writing).await.is_err() {
+                record.grown.append(&mut grown_groups);
+                if this.replace(record, &writers).await.is_err() {
                     // Retry. Meanwhile the evidence is in memory.
                     bootstrap.growth.observed.notify_one();
                 }
@@ -275,7 +275,7 @@ impl Confirmations {
         group: GroupId,
         others: &BTreeSet<NodeId>,
     ) {
-        let awaited = self.stored().awaited(group, others);
+        let awaited = self.stored().unconfirmed_members(group, others);
         if awaited.is_empty() || NodeBug::BlankDisk.is_planted() {
             return;
         }
@@ -285,7 +285,7 @@ impl Confirmations {
             hold: bootstrap.hold(group, awaited),
             bootstrap,
             query: endpoint.disk_query(),
-            writing: endpoint.directory_writers(),
+            writers: endpoint.directory_writers(),
             needs_group_entry: false,
         };
         let connections = endpoint.peer_disks();
@@ -300,7 +300,7 @@ struct Waiter {
     hold: Arc<Hold>,
     query: DiskQuery,
     /// Endpoint shutdown waits for holders of a permit.
-    writing: Arc<Semaphore>,
+    writers: Arc<Semaphore>,
     /// A node has confirmed the disk for this group only.
     needs_group_entry: bool,
 }
@@ -309,7 +309,7 @@ impl Waiter {
     async fn run<T>(mut self, mut connections: tokio::sync::watch::Receiver<T>) {
         let (mut pause, mut warn_at) = (PAUSE_MIN, Some(Instant::now() + WARN_AFTER));
         while self.is_current() {
-            self.ask_all().await;
+            self.query_peers().await;
             let awaited = self.hold.awaited();
             let obstacle = match awaited.is_empty() {
                 false => describe_wait(&awaited),
@@ -320,7 +320,7 @@ impl Waiter {
                     Err(error) => format!("bootstrap cannot complete: {}", crate::explain(&error)),
                 },
             };
-            if warn_at.take_if(|at| *at <= Instant::now()).is_some() {
+            if warn_at.take_if(|due| *due <= Instant::now()).is_some() {
                 tracing::warn!(group = self.hold.group.0, "{obstacle}");
             }
             pause = match timeout(pause, connections.changed()).await {
@@ -338,7 +338,7 @@ impl Waiter {
         current.is_some_and(|current| Arc::ptr_eq(&current, &self.hold))
     }
 
-    async fn ask_all(&mut self) {
+    async fn query_peers(&mut self) {
         for node in self.hold.awaited() {
             let mut received = self.confirmations.received.lock().await;
             let reply = match received.contains(&node) {
@@ -368,7 +368,7 @@ impl Waiter {
         record
             .groups
             .extend(self.needs_group_entry.then_some(self.hold.group));
-        self.confirmations.replace(record, &self.writing).await
+        self.confirmations.replace(record, &self.writers).await
     }
 }
 
@@ -394,27 +394,27 @@ mod tests {
 
     #[test]
     fn a_replica_waits_for_all_others_unless_all_their_disks_were_named() {
-        let awaited = |named, confirmed, group| {
+        let awaited_nodes = |named_nodes, confirmed, group| {
             let record = Record {
-                named: nodes(named),
+                with_named_disks: nodes(named_nodes),
                 confirmed: nodes(confirmed),
                 groups: [GroupId(9)].into(),
                 ..Record::default()
             };
-            record.awaited(GroupId(group), &nodes(&[2, 3]))
+            record.unconfirmed_members(GroupId(group), &nodes(&[2, 3]))
         };
-        assert_eq!(awaited(&[], &[], 0), nodes(&[2, 3]));
-        assert_eq!(awaited(&[], &[2, 4], 0), nodes(&[3]));
-        assert_eq!(awaited(&[1, 3], &[2], 0), nodes(&[3]));
-        assert_eq!(awaited(&[2, 3], &[], 0), nodes(&[]));
-        assert_eq!(awaited(&[], &[2, 3], 0), nodes(&[]));
-        assert_eq!(awaited(&[], &[], 9), nodes(&[]));
+        assert_eq!(awaited_nodes(&[], &[], 0), nodes(&[2, 3]));
+        assert_eq!(awaited_nodes(&[], &[2, 4], 0), nodes(&[3]));
+        assert_eq!(awaited_nodes(&[1, 3], &[2], 0), nodes(&[3]));
+        assert_eq!(awaited_nodes(&[2, 3], &[], 0), nodes(&[]));
+        assert_eq!(awaited_nodes(&[], &[2, 3], 0), nodes(&[]));
+        assert_eq!(awaited_nodes(&[], &[], 9), nodes(&[]));
     }
 
     #[test]
     fn the_file_is_read_back_and_a_truncated_one_is_rejected() {
         let record = Record {
-            named: nodes(&[1]),
+            with_named_disks: nodes(&[1]),
             confirmed: nodes(&[2, 30]),
             groups: [GroupId(90)].into(),
             ..Record::default()

@@ -34,10 +34,10 @@ fn warn_of_address(change: &MemberChange) {
         MemberChange::Promote(_) | MemberChange::Demote(_) | MemberChange::Remove(_) => return,
     };
     let text = String::from_utf8_lossy(context);
-    if let Err(why) = text.parse::<HostAddress>()
+    if let Err(error) = text.parse::<HostAddress>()
         && !text.is_empty()
     {
-        tracing::warn!(%node, "the membership change has no usable address for this node: {why}");
+        tracing::warn!(%node, "the membership change has no usable address for this node: {error}");
     }
 }
 
@@ -82,20 +82,20 @@ impl Gateway for Calls {
         }
         let traced = trace::RequestTrace::begin(self.group, client, sequence, body.len());
         #[cfg(feature = "monitor")]
-        let began = self.durations.begin();
-        let answer = self.handle.call(client, sequence, body).await;
-        if matches!(answer, Answer::Refused(Refusal::NotLeader(Some(_)))) {
+        let started_at = self.durations.begin();
+        let response = self.handle.call(client, sequence, body).await;
+        if matches!(response, Answer::Refused(Refusal::NotLeader(Some(_)))) {
             self.leader_missed();
         }
         // Redirects and rejections would distort this node's latency histogram.
         #[cfg(feature = "monitor")]
-        if matches!(answer, Answer::Done(_)) {
-            self.durations.end(began);
+        if matches!(response, Answer::Done(_)) {
+            self.durations.end(started_at);
         }
         if let Some(traced) = traced {
-            traced.end(&self.watch, &answer);
+            traced.end(&self.watch, &response);
         }
-        answer
+        response
     }
 
     /// Wakes a quiescent follower, which would otherwise notice a dead leader only after a second
@@ -111,28 +111,29 @@ impl Gateway for Calls {
         }
     }
 
-    async fn manage(&self, what: Manage) -> Answer {
+    async fn manage(&self, operation: Manage) -> Answer {
         if self.participation.doubt().is_some() {
             return Answer::Refused(Refusal::NotLeader(None));
         }
-        if let Manage::Change(changes) = &what
+        if let Manage::Change(changes) = &operation
             && changes.iter().any(is_context_too_long)
         {
             return Answer::Refused(Refusal::TooLarge);
         }
-        if let Manage::Change(changes) = &what {
+        if let Manage::Change(changes) = &operation {
             changes.iter().for_each(warn_of_address);
         }
-        self.handle.manage(what).await
+        self.handle.manage(operation).await
     }
 
     async fn keep_backup(&self, from: Index) -> Result<Manifest, String> {
-        if let Some(doubt) = self.participation.doubt() {
-            return Err(doubt.to_string());
+        if let Some(uncertainty) = self.participation.doubt() {
+            return Err(uncertainty.to_string());
         }
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
-        let kept = backups.map_err(|error| error.to_string())?.keep(from).await;
-        kept.map(|(manifest, _)| manifest)
+        let snapshot = backups.map_err(|error| error.to_string())?.keep(from).await;
+        snapshot
+            .map(|(manifest, _)| manifest)
             .map_err(|error| error.to_string())
     }
 

@@ -207,12 +207,12 @@ mod tests {
 
     #[test]
     fn a_new_log_opens_only_with_an_empty_state() {
-        let opens = |applied, is_blank, is_seeded| {
+        let try_open = |applied, is_blank, is_seeded| {
             let (applied, on_disk) = (Index(applied), None);
             let log = OpenedLog { is_blank, ..LOG };
             check(&mut State { applied, on_disk }, log, is_seeded).is_ok()
         };
-        assert!(opens(0, true, false) && opens(0, false, true) && opens(5, false, false));
-        assert!(!opens(5, true, false) && !opens(5, false, true));
+        assert!(try_open(0, true, false) && try_open(0, false, true) && try_open(5, false, false));
+        assert!(!try_open(5, true, false) && !try_open(5, false, true));
     }
 }

@@ -39,16 +39,16 @@ impl Durability {
         }
     }
 
-    /// The number of command bytes between snapshots: `wanted`, capped at 1/32 of the file system's
+    /// The number of command bytes between snapshots: `requested`, capped at 1/32 of the file system's
     /// capacity. The log grows by this much before any space is reclaimed.
     #[must_use]
-    pub fn snapshot_bytes(&self, wanted: usize) -> usize {
+    pub fn snapshot_bytes(&self, requested: usize) -> usize {
         let Self::Fsync { dir, .. } = self else {
-            return wanted;
+            return requested;
         };
         let capacity = platform::files().capacity(dir).ok().flatten();
         let share = capacity.map(|bytes| usize::try_from(bytes / 32).unwrap_or(usize::MAX));
-        share.map_or(wanted, |share| wanted.min(share))
+        share.map_or(requested, |share| requested.min(share))
     }
 }
 
@@ -112,13 +112,13 @@ pub(super) async fn open(
         Ok((opened, records, lineage))
     })
     .await?;
-    let lasts = opened.groups().collect();
+    let last_lsns = opened.groups().collect();
     Ok(Opened {
         disk: SharedDisk::new(opened.wal, reports),
         boot: opened.boot,
         disk_id: opened.disk,
         records,
-        lasts,
+        lasts: last_lsns,
         report: opened.report,
         lineage: Some(lineage),
     })

@@ -74,10 +74,10 @@ impl BootstrapFile {
         (group, is_written): (GroupId, bool),
         expected: &ExpectedBootstrap,
     ) -> Result<Self, StartError> {
-        let founding = directory.founding(group, is_written)?;
+        let bootstrap_record = directory.founding(group, is_written)?;
         let contradiction = contradiction(
             &directory.dir,
-            &founding,
+            &bootstrap_record,
             expected.protocol,
             &expected.initial_members,
         );
@@ -85,14 +85,17 @@ impl BootstrapFile {
         // its member list may still be corrected. `validate_start` decides that once the log is
         // open. Only in group 0 does a second disk prove contact: other groups record their peers'
         // disks at the first start.
-        let known = founding.disks.values().filter(|disk| !is_unknown(disk));
-        let has_met_peers = group == GROUP && known.count() > 1;
+        let known_disks = bootstrap_record
+            .disks
+            .values()
+            .filter(|disk| !is_unknown(disk));
+        let has_met_peers = group == GROUP && known_disks.count() > 1;
         match contradiction {
             Some(error) if has_met_peers => Err(error),
             contradiction => Ok(Self {
                 files: Arc::clone(&directory.files),
                 dir: directory.dir.clone(),
-                founding,
+                founding: bootstrap_record,
                 contradiction,
             }),
         }
@@ -113,7 +116,7 @@ impl BootstrapFile {
 
     /// The file's content, if group 0 has ever been started in this directory.
     pub(super) fn of_group_zero(&self) -> Option<Founding> {
-        Some(self.founding.clone()).filter(|founding| founding.protocol.is_some())
+        Some(self.founding.clone()).filter(|bootstrap_record| bootstrap_record.protocol.is_some())
     }
 
     /// The recorded disk IDs, including placeholders for unknown ones.
@@ -124,15 +127,15 @@ impl BootstrapFile {
     /// Passes the recorded disk IDs to `endpoint`, for ranking competing disks and for confirming
     /// bootstrap.
     pub(super) fn announce_disks_to(&self, endpoint: &Endpoint) {
-        let known = self.known();
-        endpoint.set_first_disks(&known);
-        endpoint.bootstrap().record(&known);
+        let known_disks = self.known();
+        endpoint.set_first_disks(&known_disks);
+        endpoint.bootstrap().record(&known_disks);
     }
 
     pub(super) fn known(&self) -> BTreeMap<NodeId, DiskId> {
-        let mut known = self.founding.disks.clone();
-        known.retain(|_, disk| !is_unknown(disk));
-        known
+        let mut known_disks = self.founding.disks.clone();
+        known_disks.retain(|_, disk| !is_unknown(disk));
+        known_disks
     }
 
     /// The mismatch with this start, which is fatal if the node has written records.
@@ -160,43 +163,47 @@ impl BootstrapFile {
         &mut self,
         expected: &ExpectedBootstrap,
         initial_members: InitialMembersOf<'_>,
-        found: &DiskState<'_>,
+        disk_state: &DiskState<'_>,
     ) -> Result<Option<Founding>, StartError> {
-        let mut founding = self.founding.clone();
-        let is_bootstrapped = founding.protocol.is_some() && self.contradiction.is_none();
+        let mut bootstrap_record = self.founding.clone();
+        let is_bootstrapped = bootstrap_record.protocol.is_some() && self.contradiction.is_none();
         if let Some(error) = self.contradiction.take() {
             // Any record may be a vote or promise that was given under the stored members. Without
             // records, the stored members are discarded and determined again below.
-            if found.durable > Lsn::ZERO {
+            if disk_state.durable > Lsn::ZERO {
                 return Err(error);
             }
-            founding.founders = Founders::Unknown;
+            bootstrap_record.founders = Founders::Unknown;
         }
         // Only the first start records the peers' current disks. On a later start, a peer may be
         // connected with a replacement disk, which must not pass for the initial member.
         if !is_bootstrapped {
-            founding.disks.extend(&found.others);
+            bootstrap_record.disks.extend(&disk_state.others);
         }
-        let named = founding.disks.insert(found.node, found.disk);
-        if let Some(named) = named.filter(|named| *named != found.disk && !found.joined) {
+        let recorded_disk = bootstrap_record
+            .disks
+            .insert(disk_state.node, disk_state.disk);
+        if let Some(recorded_disk) = recorded_disk
+            .filter(|recorded_disk| *recorded_disk != disk_state.disk && !disk_state.joined)
+        {
             return Err(StartError::OtherDisk {
                 dir: self.dir.clone(),
-                node: found.node,
-                founding: named,
-                disk: found.disk,
+                node: disk_state.node,
+                founding: recorded_disk,
+                disk: disk_state.disk,
             });
         }
-        if founding.founders == Founders::Unknown {
+        if bootstrap_record.founders == Founders::Unknown {
             // Recovery will report the problem with the records immediately after this.
-            let Some(initial_members) = initial_members(expected, found) else {
+            let Some(initial_members) = initial_members(expected, disk_state) else {
                 return Ok(None);
             };
-            if !found.records.is_empty() {
+            if !disk_state.records.is_empty() {
                 let initial_members = match &initial_members {
                     Founders::InLog => "with the membership in its log".to_owned(),
                     _ => format!(
                         "with initial members {}",
-                        list(expected.initial_members.iter())
+                        join_nodes(expected.initial_members.iter())
                     ),
                 };
                 tracing::warn!(
@@ -205,18 +212,18 @@ impl BootstrapFile {
                     self.dir.display()
                 );
             }
-            founding.founders = initial_members;
+            bootstrap_record.founders = initial_members;
         }
-        founding.protocol = Some(expected.protocol.to_owned());
-        Ok(Some(founding))
+        bootstrap_record.protocol = Some(expected.protocol.to_owned());
+        Ok(Some(bootstrap_record))
     }
 
     /// Writes the file if its content has changed. Blocks on the disk.
-    pub(super) fn write(&mut self, founding: Founding) -> Result<(), StartError> {
-        if founding != self.founding {
-            let written = founding.write(&*self.files, &self.dir);
-            written.map_err(|source| unwritten(&self.dir, source))?;
-            self.founding = founding;
+    pub(super) fn write(&mut self, bootstrap_record: Founding) -> Result<(), StartError> {
+        if bootstrap_record != self.founding {
+            let written = bootstrap_record.write(&*self.files, &self.dir);
+            written.map_err(|source| write_error(&self.dir, source))?;
+            self.founding = bootstrap_record;
         }
         Ok(())
     }
@@ -224,9 +231,9 @@ impl BootstrapFile {
     /// Records those of `disks` that belong to initial members whose disk is not known yet. Blocks
     /// on the disk.
     pub(super) fn add_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
-        let mut founding = self.founding.clone();
+        let mut bootstrap_record = self.founding.clone();
         for (node, disk) in disks {
-            let is_initial_member = match &founding.founders {
+            let is_initial_member = match &bootstrap_record.founders {
                 Founders::Nodes(initial_members) => initial_members.contains(node),
                 // Nodes that were added later say so in their hello and are not reported here. A
                 // readmitted node that is still blank may be, but the log lists its disk.
@@ -236,13 +243,13 @@ impl BootstrapFile {
             };
             if is_initial_member {
                 // Never overwrite a recorded disk: it is the evidence against a later blank disk.
-                let known = founding.disks.entry(*node).or_insert(*disk);
-                if is_unknown(known) {
-                    *known = *disk;
+                let recorded_disk = bootstrap_record.disks.entry(*node).or_insert(*disk);
+                if is_unknown(recorded_disk) {
+                    *recorded_disk = *disk;
                 }
             }
         }
-        self.write(founding)
+        self.write(bootstrap_record)
     }
 }
 
@@ -253,27 +260,27 @@ fn is_unknown(disk: &DiskId) -> bool {
 
 fn contradiction(
     dir: &Path,
-    founding: &Founding,
+    bootstrap_record: &Founding,
     started: &str,
-    named: &Members,
+    configured: &Members,
 ) -> Option<StartError> {
-    let protocol = founding.protocol.as_ref();
-    if let Some(found) = protocol.filter(|found| *found != started) {
+    let protocol = bootstrap_record.protocol.as_ref();
+    if let Some(stored_protocol) = protocol.filter(|stored_protocol| *stored_protocol != started) {
         return Some(StartError::OtherProtocol {
             dir: dir.to_owned(),
-            found: found.clone(),
+            found: stored_protocol.clone(),
             started: started.to_owned(),
         });
     }
-    let Founders::Nodes(initial_members) = &founding.founders else {
+    let Founders::Nodes(initial_members) = &bootstrap_record.founders else {
         return None;
     };
     let are_same =
-        initial_members.iter().copied().eq(named.iter()) || NodeBug::OtherMembers.is_planted();
+        initial_members.iter().copied().eq(configured.iter()) || NodeBug::OtherMembers.is_planted();
     (!are_same).then(|| StartError::OtherFounders {
         dir: dir.to_owned(),
-        founders: list(initial_members.iter().copied()),
-        started: list(named.iter()),
+        founders: join_nodes(initial_members.iter().copied()),
+        started: join_nodes(configured.iter()),
     })
 }
 
@@ -282,16 +289,20 @@ fn contradiction(
 pub(super) fn initial_members<A: Runnable>(
     expected: &ExpectedBootstrap,
     options: &A::Options,
-    found: &DiskState<'_>,
+    disk_state: &DiskState<'_>,
 ) -> Option<Founders> {
     let nodes = Founders::Nodes(expected.initial_members.iter().collect());
-    if found.records.is_empty() {
+    if disk_state.records.is_empty() {
         return Some(nodes);
     }
-    let config = A::config(options, &expected.initial_members, found.node).ok()?;
+    let config = A::config(options, &expected.initial_members, disk_state.node).ok()?;
     let log_memory = consensus_core::log::Eviction::BYTES_DEFAULT;
-    let recovered =
-        consensus_core::runtime::recover::<A>(config, found.boot, found.records, log_memory);
+    let recovered = consensus_core::runtime::recover::<A>(
+        config,
+        disk_state.boot,
+        disk_state.records,
+        log_memory,
+    );
     let (protocol, _) = recovered.ok()?;
     Some(protocol.membership().map_or(nodes, |_| Founders::InLog))
 }
@@ -302,8 +313,8 @@ pub(super) fn initial_members<A: Runnable>(
 /// # Errors
 /// The error that a start would return for the mismatch.
 pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<(), StartError> {
-    let founding = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
-    contradiction(dir, &founding, protocol, initial_members).map_or(Ok(()), Err)
+    let bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
+    contradiction(dir, &bootstrap_record, protocol, initial_members).map_or(Ok(()), Err)
 }
 
 /// Records the disk IDs of the initial members, as returned by [`init`](super::init), in a
@@ -318,35 +329,38 @@ pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<()
 /// # Errors
 /// If the directory cannot be read or written.
 pub fn name_disks(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
-    let mut founding = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
-    let before = founding.clone();
-    founding.disks.extend(disks);
+    let mut bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
+    let before = bootstrap_record.clone();
+    bootstrap_record.disks.extend(disks);
     let directory = DataDirectory {
         files: Arc::new(RealFileSystem),
         dir: dir.to_owned(),
     };
-    if founding != before {
-        write(&founding, &directory)?;
+    if bootstrap_record != before {
+        write(&bootstrap_record, &directory)?;
     }
-    let named = disks.iter().filter(|(_, disk)| !is_unknown(disk));
-    bootstrap::note_named(&directory, named.map(|(node, _)| *node))
+    let named_disks = disks.iter().filter(|(_, disk)| !is_unknown(disk));
+    bootstrap::note_named(&directory, named_disks.map(|(node, _)| *node))
 }
 
 /// Writes a new file that lists the nodes in `disks` as the initial members, with their disks.
 pub(crate) fn found(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> std::io::Result<()> {
-    let mut founding = Founding::default();
-    founding.founders = Founders::Nodes(disks.keys().copied().collect());
-    founding.disks.clone_from(disks);
-    founding.write(&RealFileSystem, dir)
+    let mut bootstrap_record = Founding::default();
+    bootstrap_record.founders = Founders::Nodes(disks.keys().copied().collect());
+    bootstrap_record.disks.clone_from(disks);
+    bootstrap_record.write(&RealFileSystem, dir)
 }
 
 /// Durably writes the `founding` file of `directory`.
-pub(super) fn write(founding: &Founding, directory: &DataDirectory) -> Result<(), StartError> {
-    let written = founding.write(&*directory.files, &directory.dir);
-    written.map_err(|source| unwritten(&directory.dir, source))
+pub(super) fn write(
+    bootstrap_record: &Founding,
+    directory: &DataDirectory,
+) -> Result<(), StartError> {
+    let written = bootstrap_record.write(&*directory.files, &directory.dir);
+    written.map_err(|source| write_error(&directory.dir, source))
 }
 
-fn unwritten(dir: &Path, source: std::io::Error) -> StartError {
+fn write_error(dir: &Path, source: std::io::Error) -> StartError {
     StartError::Log(OpenError::Io {
         operation: "update of the founding file",
         file: dir.to_owned(),
@@ -354,7 +368,7 @@ fn unwritten(dir: &Path, source: std::io::Error) -> StartError {
     })
 }
 
-fn list(nodes: impl Iterator<Item = NodeId>) -> String {
+fn join_nodes(nodes: impl Iterator<Item = NodeId>) -> String {
     let nodes: Vec<_> = nodes.map(|node| node.to_string()).collect();
     nodes.join(", ")
 }

@@ -36,11 +36,11 @@ pub(super) struct FullDisk {
 
 impl FullDisk {
     /// Watches the disk until the replica stops. A host's endpoint outlives its replicas.
-    pub(super) fn start(self, endpoint: &Endpoint, ended: Ended) {
+    pub(super) fn start(self, endpoint: &Endpoint, replica_exit: Ended) {
         endpoint.spawn(async move {
             tokio::select! {
                 never = self.hand_over() => match never {},
-                _ = ended => {}
+                _ = replica_exit => {}
             }
         });
     }
@@ -81,8 +81,8 @@ impl FullDisk {
         let voters = view.peers.iter();
         let voters = voters.filter(|peer| votes(peer.node) && !peer.snapshot);
         let voters: Vec<_> = voters.map(|peer| peer.node).collect();
-        let rooms = self.transfers.ask_room(voters).await;
-        for to in successors(self.group, count, rooms) {
+        let space_reports = self.transfers.ask_room(voters).await;
+        for to in successors(self.group, count, space_reports) {
             if !self.is_full() {
                 return true;
             }
@@ -93,10 +93,10 @@ impl FullDisk {
                     return true;
                 }
                 Answer::Refused(Refusal::NotLeader(_)) => return true,
-                answer => {
+                response => {
                     tracing::info!(
                         group,
-                        ?answer,
+                        answer = ?response,
                         "this node's disk is full, but the leadership transfer to node {to} failed"
                     );
                 }
@@ -125,13 +125,13 @@ async fn stays_full<F: Future<Output = ()>>(filled: impl Fn() -> F, is_full: imp
 fn successors(
     group: GroupId,
     voters: usize,
-    rooms: impl IntoIterator<Item = (NodeId, Option<bool>)>,
+    space_reports: impl IntoIterator<Item = (NodeId, Option<bool>)>,
 ) -> Vec<NodeId> {
     let (mut free, mut unknown) = (Vec::new(), Vec::new());
     // Count this node's disk.
     let mut full = 1;
-    for (node, room) in rooms {
-        match room {
+    for (node, has_space) in space_reports {
+        match has_space {
             Some(true) => free.push(node),
             Some(false) => full += 1,
             None => unknown.push(node),
@@ -155,16 +155,25 @@ mod tests {
 
     #[test]
     fn a_voter_with_room_leads_and_none_when_all_disks_are_full() {
-        let asked = |group, rooms: [Option<bool>; 4]| {
-            let nodes = [2, 3, 4, 5].map(NodeId).into_iter().zip(rooms);
+        let candidates = |group, space_reports: [Option<bool>; 4]| {
+            let nodes = [2, 3, 4, 5].map(NodeId).into_iter().zip(space_reports);
             successors(GroupId(group), 5, nodes)
         };
-        let (room, full) = (Some(true), Some(false));
-        assert_eq!(asked(0, [room, room, full, room]), [2, 3, 5].map(NodeId));
-        assert_eq!(asked(0, [None, room, None, full]), [3, 2, 4].map(NodeId));
-        assert_eq!(asked(0, [full; 4]), []);
+        let (has_space, full) = (Some(true), Some(false));
+        assert_eq!(
+            candidates(0, [has_space, has_space, full, has_space]),
+            [2, 3, 5].map(NodeId)
+        );
+        assert_eq!(
+            candidates(0, [None, has_space, None, full]),
+            [3, 2, 4].map(NodeId)
+        );
+        assert_eq!(candidates(0, [full; 4]), []);
         // Different groups prefer different successors.
-        assert_eq!(asked(1, [room, room, full, room]), [3, 5, 2].map(NodeId));
+        assert_eq!(
+            candidates(1, [has_space, has_space, full, has_space]),
+            [3, 5, 2].map(NodeId)
+        );
     }
 
     /// Otherwise clients would get unknown outcomes, and nodes would use up the reserve that they
@@ -172,10 +181,10 @@ mod tests {
     #[test]
     fn no_other_voter_leads_where_most_disks_are_full() {
         let (group, [two, three]) = (GroupId(0), [2, 3].map(NodeId));
-        let (room, full) = (Some(true), Some(false));
-        assert_eq!(successors(group, 3, [(two, full), (three, room)]), []);
+        let (has_space, full) = (Some(true), Some(false));
+        assert_eq!(successors(group, 3, [(two, full), (three, has_space)]), []);
         assert_eq!(successors(group, 2, [(two, full)]), []);
-        let both = [(two, None), (three, room)];
+        let both = [(two, None), (three, has_space)];
         assert_eq!(successors(group, 3, both), [three, two]);
     }
 
@@ -183,18 +192,18 @@ mod tests {
     /// restart.
     #[test]
     fn one_full_disk_stops_neither_a_group_of_two_nor_one_with_a_node_down() {
-        let (group, three, room) = (GroupId(0), NodeId(3), Some(true));
-        assert_eq!(successors(group, 2, [(three, room)]), [three]);
+        let (group, three, has_space) = (GroupId(0), NodeId(3), Some(true));
+        assert_eq!(successors(group, 2, [(three, has_space)]), [three]);
         // A node that is down does not reply.
-        assert_eq!(successors(group, 3, [(three, room)]), [three]);
+        assert_eq!(successors(group, 3, [(three, has_space)]), [three]);
     }
 
     /// Otherwise all groups of the node would change leaders and never change back.
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_is_full_for_a_moment_moves_no_leadership() {
-        let (fills, checks) = (Cell::new(0), Cell::new(0));
+        let (fill_count, checks) = (Cell::new(0), Cell::new(0));
         let filled = || {
-            fills.set(fills.get() + 1);
+            fill_count.set(fill_count.get() + 1);
             ready(())
         };
         // The disk has space again at the first check.
@@ -203,6 +212,6 @@ mod tests {
             checks.get() > 1
         };
         stays_full(filled, is_full).await;
-        assert_eq!((fills.get(), checks.get()), (2, 2));
+        assert_eq!((fill_count.get(), checks.get()), (2, 2));
     }
 }

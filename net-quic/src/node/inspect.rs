@@ -57,11 +57,11 @@ impl StatusSource {
     #[cfg(feature = "monitor")]
     pub(super) fn is_removed(&self) -> bool {
         let group = self.group.borrow();
-        let removes = |group: &Arc<Group>| {
+        let excludes_node = |group: &Arc<Group>| {
             let is_initial = group.index == consensus_core::Index::ZERO;
             !is_initial && !group.members.nodes().contains(&self.node)
         };
-        group.as_ref().is_some_and(removes) && self.watch.status().leader.is_none()
+        group.as_ref().is_some_and(excludes_node) && self.watch.status().leader.is_none()
     }
 
     /// Checks whether the replica can serve clients.
@@ -91,8 +91,8 @@ impl StatusSource {
         let log = status.leader.zip(members.map(|group| &group.members));
         self.required_peers.check(self.node, &connected, log)?;
         let transfers = self.transfers.as_ref().map(|transfers| transfers.status());
-        let arriving = transfers.and_then(|status| status.receiving);
-        let lag = snapshot_lag(arriving, applied).or_else(|| self.watch.lag());
+        let incoming = transfers.and_then(|status| status.receiving);
+        let lag = snapshot_lag(incoming, applied).or_else(|| self.watch.lag());
         lag.map_or(Ok(()), |lag| Err(lag.to_string()))
     }
 
@@ -163,8 +163,8 @@ impl StatusSource {
 /// The entries of an incoming snapshot that are not applied yet. A replica that needs a snapshot is
 /// behind at once, however recently it kept up.
 #[cfg(feature = "monitor")]
-fn snapshot_lag(arriving: Option<Transfer>, applied: u64) -> Option<Lag> {
-    let missing = arriving?.index.0.saturating_sub(applied);
+fn snapshot_lag(incoming: Option<Transfer>, applied: u64) -> Option<Lag> {
+    let missing = incoming?.index.0.saturating_sub(applied);
     (missing > 0).then_some(Lag::Entries(missing))
 }
 
@@ -184,13 +184,13 @@ fn members(group: &Group, participation: &Participation) -> MembershipStatus {
         socket.or_else(|| Some(crate::host_of(member)?.to_string()))
     };
     let member = |member: &Member| {
-        let is_named = member.disk != DiskId::default();
+        let has_disk_id = member.disk != DiskId::default();
         let recorded = participation
             .bootstrap_disk(member.node)
-            .filter(|_| !is_named);
+            .filter(|_| !has_disk_id);
         MemberStatus {
             node: member.node.0,
-            disk: is_named.then(|| member.disk.to_string()),
+            disk: has_disk_id.then(|| member.disk.to_string()),
             bootstrap_disk: recorded.map(|disk| disk.to_string()),
             address: address(member),
         }
@@ -272,7 +272,7 @@ mod tests {
     #[cfg(feature = "monitor")]
     #[test]
     fn a_node_that_receives_a_snapshot_is_not_ready() {
-        let arriving = Transfer {
+        let incoming = Transfer {
             peer: NodeId(1),
             id: consensus_core::contract::replicated_log::SnapshotId(7),
             index: Index(100),
@@ -280,8 +280,8 @@ mod tests {
             size: 9,
         };
         assert_eq!(snapshot_lag(None, 4), None);
-        assert_eq!(snapshot_lag(Some(arriving), 5), Some(Lag::Entries(95)));
+        assert_eq!(snapshot_lag(Some(incoming), 5), Some(Lag::Entries(95)));
         // An aborted transfer is still recorded, but the node has caught up by other means.
-        assert_eq!(snapshot_lag(Some(arriving), 100), None);
+        assert_eq!(snapshot_lag(Some(incoming), 100), None);
     }
 }

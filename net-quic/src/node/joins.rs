@@ -104,23 +104,27 @@ impl JoinRecord {
                 format!("again {}", unnamed_from.unwrap_or_default().0)
             }
         };
-        let among: String = self.among.iter().map(|node| format!(" {node}")).collect();
-        format!("{arrival} among{among}\n").repeat(2)
+        let members: String = self.among.iter().map(|node| format!(" {node}")).collect();
+        format!("{arrival} among{members}\n").repeat(2)
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (arrival, among) = text.lines().next()?.split_once(" among")?;
+        let (arrival, members) = text.lines().next()?.split_once(" among")?;
         let arrival = match arrival.strip_prefix("again ") {
             Some(index) => Arrival::Replacement {
                 unnamed_from: Some(Index(index.parse().ok()?)).filter(|index| *index > Index::ZERO),
             },
             None => Arrival::NewNode,
         };
-        let among = among
+        let members = members
             .split_whitespace()
             .map(|node| node.parse().ok().map(NodeId));
-        let among = among.collect::<Option<_>>()?;
-        Some(Self { arrival, among }).filter(|record| record.text() == text)
+        let members = members.collect::<Option<_>>()?;
+        Some(Self {
+            arrival,
+            among: members,
+        })
+        .filter(|record| record.text() == text)
     }
 
     /// Blocks on the disk.
@@ -174,8 +178,11 @@ mod tests {
     #[test]
     fn a_record_is_read_back_and_any_flipped_bit_is_detected() {
         for joins in [Joins::New, Joins::Again(Index(1)), Joins::Again(Index(812))] {
-            let (arrival, among) = (joins.into(), vec![NodeId(2), NodeId(30)]);
-            let record = JoinRecord { arrival, among };
+            let (arrival, members) = (joins.into(), vec![NodeId(2), NodeId(30)]);
+            let record = JoinRecord {
+                arrival,
+                among: members,
+            };
             let text = record.text();
             assert_eq!(JoinRecord::parse(&text), Some(record));
             for bit in 0..8 * text.len() {

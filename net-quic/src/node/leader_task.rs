@@ -106,7 +106,7 @@ mod tests {
 
     const NODE: NodeId = NodeId(1);
 
-    fn led(term: u64, leader: Option<u16>) -> (Epoch, Option<NodeId>) {
+    fn leadership(term: u64, leader: Option<u16>) -> (Epoch, Option<NodeId>) {
         (Epoch::of_term(term), leader.map(NodeId))
     }
 
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_task_follows_leadership_even_if_a_loss_is_never_observed() {
-        let (sender, leader) = watch::channel(led(1, Some(2)));
+        let (sender, leader) = watch::channel(leadership(1, Some(2)));
         let log = RefCell::default();
         let task = |epoch: Epoch| Probe(epoch.round(), &log).run();
         let mut supervisor = pin!(supervise(NODE, leader, || ready(true), task));
@@ -143,16 +143,16 @@ mod tests {
             log.take().join(", ")
         };
         assert_eq!(after(&[]), "");
-        assert_eq!(after(&[led(2, Some(1))]), "poll 2");
-        assert_eq!(after(&[led(2, Some(1))]), "poll 2");
-        let lost_and_regained = [led(3, Some(2)), led(4, Some(1))];
+        assert_eq!(after(&[leadership(2, Some(1))]), "poll 2");
+        assert_eq!(after(&[leadership(2, Some(1))]), "poll 2");
+        let lost_and_regained = [leadership(3, Some(2)), leadership(4, Some(1))];
         assert_eq!(after(&lost_and_regained), "cancel 2, poll 4");
-        assert_eq!(after(&[led(4, None)]), "cancel 4");
-        assert_eq!(after(&[led(5, Some(1)), led(6, Some(3))]), "");
-        assert_eq!(after(&[led(7, Some(1))]), "poll 7");
+        assert_eq!(after(&[leadership(4, None)]), "cancel 4");
+        assert_eq!(after(&[leadership(5, Some(1)), leadership(6, Some(3))]), "");
+        assert_eq!(after(&[leadership(7, Some(1))]), "poll 7");
 
         // The node stops right after it has won another election.
-        sender.send_replace(led(8, Some(1)));
+        sender.send_replace(leadership(8, Some(1)));
         drop(sender);
         assert_eq!(supervisor.now_or_never(), Some(()));
         assert_eq!(log.take(), ["cancel 7"]);
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_task_waits_for_the_state_and_runs_once_per_epoch() {
-        let (sender, leader) = watch::channel(led(1, Some(1)));
+        let (sender, leader) = watch::channel(leadership(1, Some(1)));
         let (is_ready, runs) = (Cell::new(false), Cell::new(0));
         let caught_up = || {
             poll_fn(|_| match is_ready.get() {
@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(poll(), 0);
         is_ready.set(true);
         assert_eq!([poll(), poll()], [1, 1]);
-        sender.send_replace(led(2, Some(1)));
+        sender.send_replace(leadership(2, Some(1)));
         assert_eq!(poll(), 2);
     }
 }

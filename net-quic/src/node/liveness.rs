@@ -46,11 +46,11 @@ codec! {
 }
 
 /// A failed node, or only its replica of one group.
-type Lost = (NodeId, Option<GroupId>);
+type LostPeer = (NodeId, Option<GroupId>);
 
 /// An event to report to the groups.
 enum PeerEvent {
-    Lost(Lost),
+    Lost(LostPeer),
     /// The node is reachable again. It may have restarted, and a learner cannot find the leader by
     /// itself.
     Back(NodeId),
@@ -68,10 +68,10 @@ impl LastSeen {
     /// Removes and returns the nodes that have timed out.
     fn silent(&self, now: Instant, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<NodeId> {
         let mut silent = Vec::new();
-        self.lock().retain(|node, at| {
+        self.lock().retain(|node, seen_at| {
             // A lost probe blocks those behind it until it has been retransmitted.
             let repeat = 2 * round_trips.get(node).copied().unwrap_or_default();
-            let is_silent = now.duration_since(*at) > FAILURE_TIMEOUT + repeat;
+            let is_silent = now.duration_since(*seen_at) > FAILURE_TIMEOUT + repeat;
             silent.extend(is_silent.then_some(*node));
             !is_silent
         });
@@ -80,7 +80,7 @@ impl LastSeen {
 
     /// Resets all timers after this process has stalled, which says nothing about its peers.
     fn reset_timers(&self, now: Instant) {
-        self.lock().values_mut().for_each(|at| *at = now);
+        self.lock().values_mut().for_each(|seen_at| *seen_at = now);
     }
 }
 
@@ -115,14 +115,14 @@ impl Inbound<LivenessMessage> for InboundHandler {
 /// A handle to the task that sends and monitors liveness probes.
 #[derive(Clone)]
 pub(super) struct LivenessMonitor {
-    ended: mpsc::UnboundedSender<GroupId>,
+    replica_exits: mpsc::UnboundedSender<GroupId>,
 }
 
 impl LivenessMonitor {
     /// Exchanges probes with all connected nodes until the endpoint closes.
     pub(super) fn start(endpoint: &Endpoint) -> Self {
         let (event_sender, events) = mpsc::unbounded_channel();
-        let (ended, ends) = mpsc::unbounded_channel();
+        let (exits_tx, exits) = mpsc::unbounded_channel();
         let last_seen = LastSeen::default();
         let arrivals = InboundHandler {
             last_seen: last_seen.clone(),
@@ -133,22 +133,24 @@ impl LivenessMonitor {
         let report = endpoint.weak_report_unreachable(RESERVED);
         endpoint.spawn(async move {
             let connected = || connected().0;
-            let look = (connected, round_trips);
-            run(peers, &last_seen, (events, ends), look, report).await;
+            let probes = (connected, round_trips);
+            run(peers, &last_seen, (events, exits), probes, report).await;
         });
-        Self { ended }
+        Self {
+            replica_exits: exits_tx,
+        }
     }
 
     /// Tells the peers that this node's replica of `group` has stopped or started.
     pub(super) fn interrupted(&self, group: GroupId) {
-        let _ = self.ended.send(group);
+        let _ = self.replica_exits.send(group);
     }
 }
 
 async fn run(
     mut peers: Peers<LivenessMessage>,
     last_seen: &LastSeen,
-    (mut events, mut ends): (
+    (mut events, mut exits): (
         mpsc::UnboundedReceiver<PeerEvent>,
         mpsc::UnboundedReceiver<GroupId>,
     ),
@@ -163,7 +165,7 @@ async fn run(
     let mut last = Instant::now();
     // A message that the failed node sent earlier may quiesce a group again, so each report is
     // repeated once.
-    let mut again: VecDeque<(Instant, Lost)> = VecDeque::new();
+    let mut repeats: VecDeque<(Instant, LostPeer)> = VecDeque::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {
@@ -178,15 +180,15 @@ async fn run(
                 last = now;
                 for node in last_seen.silent(now, &round_trips()) {
                     report(node, None);
-                    again.push_back((now + FAILURE_TIMEOUT, (node, None)));
+                    repeats.push_back((now + FAILURE_TIMEOUT, (node, None)));
                 }
-                while let Some((_, (node, group))) = again.pop_front_if(|(due, _)| *due <= now) {
+                while let Some((_, (node, group))) = repeats.pop_front_if(|(due, _)| *due <= now) {
                     report(node, group);
                 }
             }
-            Some(group) = ends.recv() => {
+            Some(group) = exits.recv() => {
                 // Thousands of replicas may start together, so batch their notifications.
-                let more = std::iter::from_fn(|| ends.try_recv().ok());
+                let more = std::iter::from_fn(|| exits.try_recv().ok());
                 let nodes = connected();
                 for group in std::iter::once(group).chain(more) {
                     for node in &nodes {
@@ -198,7 +200,7 @@ async fn run(
             Some(events) = events.recv() => match events {
                 PeerEvent::Lost((node, group)) => {
                     report(node, group);
-                    again.push_back((Instant::now() + FAILURE_TIMEOUT, (node, group)));
+                    repeats.push_back((Instant::now() + FAILURE_TIMEOUT, (node, group)));
                 }
                 PeerEvent::Back(node) => report(node, None),
             }
@@ -213,7 +215,7 @@ mod tests {
     #[test]
     fn a_silent_node_is_reported_once_until_it_is_heard_again() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
-        let silent = |at| last_seen.silent(at, &BTreeMap::new());
+        let silent = |time| last_seen.silent(time, &BTreeMap::new());
         last_seen
             .lock()
             .extend([(NodeId(2), now), (NodeId(3), now + FAILURE_TIMEOUT)]);
@@ -231,12 +233,12 @@ mod tests {
         last_seen
             .lock()
             .extend([(NodeId(2), now), (NodeId(3), now)]);
-        let far = Duration::from_millis(600);
-        let round_trips = [(NodeId(2), far), (NodeId(3), PROBE_INTERVAL / 10)].into();
+        let round_trip = Duration::from_millis(600);
+        let round_trips = [(NodeId(2), round_trip), (NodeId(3), PROBE_INTERVAL / 10)].into();
         // The next probe is lost and retransmitted.
-        let late = now + PROBE_INTERVAL + 2 * far;
-        assert_eq!(last_seen.silent(late, &round_trips), [NodeId(3)]);
-        let lost = now + FAILURE_TIMEOUT + 2 * far + PROBE_INTERVAL;
+        let overdue = now + PROBE_INTERVAL + 2 * round_trip;
+        assert_eq!(last_seen.silent(overdue, &round_trips), [NodeId(3)]);
+        let lost = now + FAILURE_TIMEOUT + 2 * round_trip + PROBE_INTERVAL;
         assert_eq!(last_seen.silent(lost, &round_trips), [NodeId(2)]);
     }
 }

@@ -160,13 +160,17 @@ impl OfflineDirectory {
             DataDirectory::real(&self.0),
             Arrival::Replacement { unnamed_from: None },
         );
-        for (group, among) in groups {
+        for (group, members) in groups {
             if group != GROUP {
                 root.groups().make()?;
             }
             let directory = root.group(group);
             directory.make()?;
-            JoinRecord { arrival, among }.write(&directory)?;
+            JoinRecord {
+                arrival,
+                among: members,
+            }
+            .write(&directory)?;
         }
         Ok(())
     }
@@ -204,11 +208,11 @@ impl OfflineDirectory {
         let mut replicas = BTreeMap::new();
         for &group in groups {
             let directory = root.group(group);
-            let founding = directory.founding(group, false)?;
+            let bootstrap_record = directory.founding(group, false)?;
             let joined = JoinRecord::read(&directory)?;
             let limit = session_limit::read(&RealFileSystem, &directory.dir);
             limit.map_err(failed("read", &session_limit::file(&directory.dir)))?;
-            let members = match (founding.founders, joined) {
+            let members = match (bootstrap_record.founders, joined) {
                 (Founders::Nodes(nodes), _) => Members::new(nodes),
                 (_, Some(joined)) => Members::new(joined.among),
                 (Founders::InLog, None) => Members::new([owner.node]),
@@ -217,13 +221,13 @@ impl OfflineDirectory {
             let Ok(members) = members else { continue };
             stored::check_stored::<A>(&log, [group], &members, options)?;
             let mut records = records.remove(&group).flatten().unwrap_or_default();
-            records.retain(|record| record.lsn > founding.removed);
+            records.retain(|record| record.lsn > bootstrap_record.removed);
             if let Some(history) = stored::replay::<A>(&log, records, &members, options)?
                 && let Some(manifest) = history.snapshot
             {
                 Backup::in_folder(&directory.dir.join(SNAPSHOTS), &manifest)?;
             }
-            replicas.insert(group, super::host::identity(disk, founding.removed));
+            replicas.insert(group, super::host::identity(disk, bootstrap_record.removed));
         }
         Ok(Some(IntactDisk { owner, replicas }))
     }
@@ -248,10 +252,10 @@ fn blank_contents(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
         }
         if entry.file_type()?.is_dir() {
             // A damaged subdirectory must not prevent the rename.
-            let Ok(Some(below)) = blank_contents(&entry.path()) else {
+            let Ok(Some(nested)) = blank_contents(&entry.path()) else {
                 return Ok(None);
             };
-            contents.extend(below);
+            contents.extend(nested);
         } else if !BLANK.iter().any(|name| entry.file_name() == *name) {
             return Ok(None);
         }

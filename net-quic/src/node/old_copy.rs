@@ -162,28 +162,30 @@ impl LineageStore {
             nonce: random_u64()?,
             position: log.groups().map(|(_, last)| last.0).sum(),
         };
-        let (mut own, peers) = match LINEAGE.read(files, dir)? {
+        let (mut own_lineage, peers) = match LINEAGE.read(files, dir)? {
             Some(Stored::Lineages {
                 disk,
                 own: before,
                 peers,
             }) if disk == log.disk => {
-                let own = before.followed_by(start);
+                let own_lineage = before.followed_by(start);
                 // The log's files were restored without this one.
-                if let (Relation::Copy(evidence), false) = (own.relation_to(&before), is_accepted) {
+                if let (Relation::Copy(evidence), false) =
+                    (own_lineage.relation_to(&before), is_accepted)
+                {
                     let evidence = format!("its file `{}` shows that {evidence}", LINEAGE.name);
                     self.write_marker(&evidence)
                         .map_err(failed("write", &dir.join(MARKER)))?;
                     return Err(NodeError::from(old_copy(dir, &evidence)).into());
                 }
-                (own, peers)
+                (own_lineage, peers)
             }
             _ => (Lineage::new(start), Vec::new()),
         };
-        own.generation += u64::from(is_accepted);
+        own_lineage.generation += u64::from(is_accepted);
         *lock(&self.durable) = log.groups().collect();
         self.disk.get_or_init(|| log.disk);
-        self.witness.start(own, peers);
+        self.witness.start(own_lineage, peers);
         match self.store() {
             // The node must start in order to free space. The periodic write tries again.
             Err(error) if is_disk_full(&error) && !is_accepted => {}
@@ -246,8 +248,8 @@ impl LineageStore {
     /// Writes what has changed, unless the directory may have another owner. Blocks on the disk.
     fn store(&self) -> io::Result<()> {
         let mut stored = lock(&self.stored);
-        let own = self.witness.own().filter(|_| self.witness.is_log_open());
-        let Some((own, &disk)) = own.zip(self.disk.get()) else {
+        let own_lineage = self.witness.own().filter(|_| self.witness.is_log_open());
+        let Some((own_lineage, &disk)) = own_lineage.zip(self.disk.get()) else {
             return Ok(());
         };
         if let Some(evidence) = self.witness.evidence() {
@@ -255,7 +257,7 @@ impl LineageStore {
         }
         let current = Stored::Lineages {
             disk,
-            own,
+            own: own_lineage,
             peers: self.witness.peers(),
         };
         if stored.as_ref() != Some(&current) {
@@ -328,11 +330,18 @@ mod tests {
             nonce,
             position,
         };
-        let mut own = Lineage::new(start(1, 11, 0)).followed_by(start(2, 12, 60));
+        let mut own_lineage = Lineage::new(start(1, 11, 0)).followed_by(start(2, 12, 60));
         let mut peer = Lineage::new(start(4, 13, 5));
-        (own.position, peer.position, peer.generation) = (90, 6, 1);
+        (own_lineage.position, peer.position, peer.generation) = (90, 6, 1);
         let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer)]);
         let stored = LINEAGE.read(&RealFileSystem, &dir).unwrap();
-        assert_eq!(stored, Some(Stored::Lineages { disk, own, peers }));
+        assert_eq!(
+            stored,
+            Some(Stored::Lineages {
+                disk,
+                own: own_lineage,
+                peers
+            })
+        );
     }
 }

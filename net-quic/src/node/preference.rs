@@ -53,14 +53,14 @@ impl Preference {
     }
 
     fn is_best(&self, node: NodeId) -> bool {
-        let own = self.weight(node);
-        self.weights.values().all(|weight| *weight <= own)
+        let own_weight = self.weight(node);
+        self.weights.values().all(|weight| *weight <= own_weight)
     }
 
     /// Performs one check as leader, given the connected voters. Returns the node to transfer to.
     fn check<'a>(
         &mut self,
-        me: NodeId,
+        local_node: NodeId,
         last: Index,
         voters: impl IntoIterator<Item = &'a PeerView>,
     ) -> Option<NodeId> {
@@ -89,7 +89,7 @@ impl Preference {
         }
         self.caught_up = caught_up;
         let better = steady.into_iter();
-        let better = better.filter(|node| self.weight(*node) > self.weight(me));
+        let better = better.filter(|node| self.weight(*node) > self.weight(local_node));
         let best = better.max_by_key(|node| {
             let has_room = !self.full.contains(node);
             // Break ties by the lowest node ID.
@@ -115,10 +115,10 @@ impl Preference {
     /// the next check is due immediately.
     fn follows_for(&mut self, waited: Duration) {
         let checks = waited.div_duration_f32(CHECK_INTERVAL) as u32;
-        (0..checks.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.follows());
+        (0..checks.clamp(1, STABLE_CHECKS_MAX)).for_each(|_| self.on_follower_check());
     }
 
-    fn follows(&mut self) {
+    fn on_follower_check(&mut self) {
         self.caught_up.clear();
         self.full.clear();
         self.last = None;
@@ -163,14 +163,14 @@ impl Preferences {
     fn watch(
         self,
         endpoint: &Endpoint,
-        (me, mut watch): (NodeId, Watch),
+        (local_node, mut watch): (NodeId, Watch),
         handle: Handle,
         group: watch::Receiver<Option<Arc<Group>>>,
         transfers: Option<Arc<SnapshotTransfers>>,
     ) {
         let round_trips = endpoint.weak_round_trips();
-        let mut life = watch.clone();
-        let checking = async move {
+        let mut liveness_watch = watch.clone();
+        let check_loop = async move {
             let mut checks = interval(CHECK_INTERVAL);
             checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
@@ -198,9 +198,9 @@ impl Preferences {
                 let connected = round_trips();
                 let voters = view.peers.iter().filter(votes);
                 let voters = voters.filter(|peer| connected.contains_key(&peer.node));
-                let to = self.with(|now| now.check(me, view.last, voters));
+                let to = self.with(|now| now.check(local_node, view.last, voters));
                 let Some(to) = to else {
-                    if self.with(|now| now.is_best(me)) {
+                    if self.with(|now| now.is_best(local_node)) {
                         self.wait_for_change(&mut watch).await;
                     }
                     continue;
@@ -217,17 +217,17 @@ impl Preferences {
                     Answer::Done(_) => {
                         tracing::info!(%to, "leadership was handed to the preferred node")
                     }
-                    answer => {
-                        tracing::info!(%to, ?answer, "leadership transfer to the preferred node failed")
+                    response => {
+                        tracing::info!(%to, answer = ?response, "leadership transfer to the preferred node failed")
                     }
                 }
             }
         };
         endpoint.spawn(async move {
             tokio::select! {
-                () = checking => {}
+                () = check_loop => {}
                 // The endpoint of a host outlives its replicas.
-                () = async { while life.changed().await {} } => {}
+                () = async { while liveness_watch.changed().await {} } => {}
             }
         });
     }
@@ -266,7 +266,7 @@ impl<A: Runnable> RunningNode<A> {
 mod tests {
     use super::*;
 
-    const ME: NodeId = NodeId(1);
+    const LOCAL_NODE: NodeId = NodeId(1);
 
     fn peer(node: u16, matched: u64) -> PeerView {
         PeerView {
@@ -285,12 +285,12 @@ mod tests {
         }
     }
 
-    /// Returns the number of checks until the transfer to node 3, which lags by `behind` entries.
-    fn checks(preference: &mut Preference, behind: u64) -> Option<u32> {
+    /// Returns the number of checks until the transfer to node 3, which lags by `lag` entries.
+    fn checks(preference: &mut Preference, lag: u64) -> Option<u32> {
         (1..=2 * STABLE_CHECKS_MAX).find(|check| {
             let last = u64::from(*check) * 100;
-            let peers = [peer(2, last), peer(3, last.saturating_sub(behind))];
-            preference.check(ME, Index(last), &peers) == Some(NodeId(3))
+            let peers = [peer(2, last), peer(3, last.saturating_sub(lag))];
+            preference.check(LOCAL_NODE, Index(last), &peers) == Some(NodeId(3))
         })
     }
 
@@ -300,7 +300,7 @@ mod tests {
     fn a_group_whose_log_is_empty_gets_its_preferred_leader() {
         let mut preference = preferring(3);
         let mut checks =
-            (0..=STABLE_CHECKS).map(|_| preference.check(ME, Index::ZERO, &[peer(3, 0)]));
+            (0..=STABLE_CHECKS).map(|_| preference.check(LOCAL_NODE, Index::ZERO, &[peer(3, 0)]));
         assert_eq!(
             checks.position(|to| to == Some(NodeId(3))),
             Some(STABLE_CHECKS as usize)
@@ -319,7 +319,8 @@ mod tests {
 
     #[test]
     fn a_preferred_node_leads_once_it_has_kept_up_for_a_while() {
-        // Under load no follower ever has the newest entry. That of the previous check is enough.
+        // Under load no follower ever has the newest entry. Having the entries of the previous
+        // check is enough.
         assert_eq!(checks(&mut preferring(3), 50), Some(STABLE_CHECKS + 1));
         assert_eq!(checks(&mut preferring(3), 500), None, "it is behind");
     }
@@ -333,13 +334,13 @@ mod tests {
     #[test]
     fn preferred_node_that_keeps_failing_is_retried_with_backoff() {
         let mut preference = preferring(3);
-        let mut waits = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..9 {
-            waits.extend(checks(&mut preference, 0));
-            preference.follows();
+            delays.extend(checks(&mut preference, 0));
+            preference.on_follower_check();
         }
         let expected = [10, 20, 40, 80, 160, 320, 640, 900, 900].map(|checks| checks + 1);
-        assert_eq!(waits, expected);
+        assert_eq!(delays, expected);
     }
 
     /// Otherwise a few outages over months would delay every later transfer by 15 minutes.
@@ -348,9 +349,9 @@ mod tests {
         let mut preference = preferring(3);
         for _ in 0..5 {
             assert!(checks(&mut preference, 0).is_some());
-            preference.follows();
+            preference.on_follower_check();
         }
-        (0..STABLE_CHECKS_MAX).for_each(|_| preference.follows());
+        (0..STABLE_CHECKS_MAX).for_each(|_| preference.on_follower_check());
         assert_eq!(checks(&mut preference, 0), Some(STABLE_CHECKS + 1));
     }
 
@@ -362,12 +363,12 @@ mod tests {
             ..Preference::default()
         };
         let peers = [peer(2, 100), peer(3, 100)];
-        let tried = (0..=4 * STABLE_CHECKS).filter_map(|_| {
-            let to = preference.check(ME, Index(100), &peers)?;
+        let attempts = (0..=4 * STABLE_CHECKS).filter_map(|_| {
+            let to = preference.check(LOCAL_NODE, Index(100), &peers)?;
             preference.note_full(to);
             Some(to)
         });
-        assert_eq!(tried.collect::<Vec<_>>(), [2, 3, 2, 3].map(NodeId));
+        assert_eq!(attempts.collect::<Vec<_>>(), [2, 3, 2, 3].map(NodeId));
     }
 
     #[test]
@@ -376,24 +377,29 @@ mod tests {
         for check in 1..=STABLE_CHECKS + 5 {
             let last = u64::from(check) * 100;
             let connected = (check != STABLE_CHECKS).then(|| peer(3, last));
-            assert_eq!(preference.check(ME, Index(last), &connected), None);
+            assert_eq!(preference.check(LOCAL_NODE, Index(last), &connected), None);
         }
     }
 
-    /// The check at which leadership moves, if the preferred node is active only where `hears` is
-    /// true.
-    fn handed_at(hears: impl Fn(u32) -> bool) -> Option<u32> {
+    /// The check at which leadership moves, if the preferred node is active only where
+    /// `is_responsive` is true.
+    fn transfer_check(is_responsive: impl Fn(u32) -> bool) -> Option<u32> {
         let mut preference = preferring(3);
         (1..=5 * STABLE_CHECKS).find(|check| {
             let mut preferred = peer(3, 100);
-            preferred.active = Some(hears(*check));
-            preference.check(ME, Index(100), &[preferred]).is_some()
+            preferred.active = Some(is_responsive(*check));
+            preference
+                .check(LOCAL_NODE, Index(100), &[preferred])
+                .is_some()
         })
     }
 
     #[test]
     fn a_node_that_is_heard_at_every_third_look_leads_and_one_that_hangs_does_not() {
-        assert_eq!(handed_at(|check| check % 3 == 0), Some(STABLE_CHECKS + 2));
-        assert_eq!(handed_at(|_| false), None);
+        assert_eq!(
+            transfer_check(|check| check % 3 == 0),
+            Some(STABLE_CHECKS + 2)
+        );
+        assert_eq!(transfer_check(|_| false), None);
     }
 }

@@ -68,8 +68,9 @@ impl RequiredPeers {
             let voters = voters.iter().map(|member| member.node);
             Dependency::majority("a majority of the voters", voters).check(is_reachable)
         };
-        let sets = [&members.voters[..], &members.outgoing[..]].into_iter();
-        sets.filter(|voters| !is_exempt && !voters.is_empty())
+        let voter_sets = [&members.voters[..], &members.outgoing[..]].into_iter();
+        voter_sets
+            .filter(|voters| !is_exempt && !voters.is_empty())
             .try_for_each(has_majority)
     }
 }

@@ -64,12 +64,12 @@ pub async fn start_replica<A: LogProtocol, S: StateMachine + Send + 'static>(
 
 /// Lowers `limits` to fit the frame size and the disk's capacity.
 pub(super) fn fitted_limits(mut limits: Limits, frame: u32, durability: &Durability) -> Limits {
-    let most = (frame as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
-    if limits.command_bytes_max > most {
+    let max_bytes = (frame as usize).saturating_sub(MESSAGE_OVERHEAD_MAX);
+    if limits.command_bytes_max > max_bytes {
         tracing::warn!(
-            "commands above {most} bytes are rejected, because the frame limit is {frame} bytes"
+            "commands above {max_bytes} bytes are rejected, because the frame limit is {frame} bytes"
         );
-        limits.command_bytes_max = most;
+        limits.command_bytes_max = max_bytes;
     }
     limits.snapshot_bytes = durability.snapshot_bytes(limits.snapshot_bytes);
     limits
@@ -116,19 +116,19 @@ impl<A: LogProtocol> ReplicaNode<A> {
         }
         // A Multi-Paxos node may have learned of the leader from a third node. If that node stopped
         // now, this one and the leader could not form a quorum until they are connected.
-        let meets = async {
+        let leader_connected = async {
             loop {
                 let leader = self.progress().leadership.leader;
-                let is_met =
+                let is_connected =
                     |leader| leader == self.id() || self.round_trips().contains_key(&leader);
-                if leader.is_none_or(is_met) {
+                if leader.is_none_or(is_connected) {
                     return;
                 }
                 sleep(LEADER_CONNECT_POLL).await;
             }
         };
         // The link may be down permanently.
-        let _ = timeout(LEADER_CONNECT_TIMEOUT, meets).await;
+        let _ = timeout(LEADER_CONNECT_TIMEOUT, leader_connected).await;
         Some(ready)
     }
 

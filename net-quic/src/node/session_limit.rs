@@ -46,8 +46,8 @@ fn text(sessions_max: usize) -> String {
 }
 
 fn parse(bytes: &[u8]) -> Option<usize> {
-    let (first, again) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
-    (first == again).then(|| first.parse().ok())?
+    let (first, duplicate) = str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
+    (first == duplicate).then(|| first.parse().ok())?
 }
 
 /// The path of the file in the data directory `dir`.
@@ -67,8 +67,8 @@ pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> io::Result<Option<usiz
     };
     let damaged = "it is damaged. It holds the group's session limit twice, such as `100000 100000`, and is the \
      same on every node: copy it from another one";
-    let known = parse(&bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))?;
-    Ok(Some(known))
+    let stored = parse(&bytes).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))?;
+    Ok(Some(stored))
 }
 
 /// Durably writes the limit.
@@ -84,19 +84,19 @@ pub(super) struct PendingLimit {
     limits: Limits,
     /// Shared with the service.
     limit: Arc<SessionLimit>,
-    asks: Option<LimitQuery>,
+    query: Option<LimitQuery>,
     /// The directory to write the limit to, if it has no file yet.
     unsaved_in: Option<DataDirectory>,
 }
 
 /// Creates a replica's service with the limit stored in `directory`, if any. A replica without records
-/// asks the peers given by `asks` for the limit; with `None` it uses its own.
+/// asks the peers given by `limit_query` for the limit; with `None` it uses its own.
 ///
 /// # Errors
 /// If the stored limit cannot be read.
 pub(super) async fn begin<S: StateMachine + 'static>(
     directory: Option<DataDirectory>,
-    asks: Option<LimitQuery>,
+    limit_query: Option<LimitQuery>,
     node: NodeId,
     machine: S,
     mut limits: Limits,
@@ -104,15 +104,16 @@ pub(super) async fn begin<S: StateMachine + 'static>(
     let mut unsaved_in = None;
     if let Some(directory) = directory {
         let read = run_blocking(move || match read(&*directory.files, &directory.dir) {
-            Ok(known) => Ok((known, directory)),
+            Ok(stored) => Ok((stored, directory)),
             Err(source) => Err(StartError::Log(OpenError::Io {
                 operation: "read",
                 file: file(&directory.dir),
                 source,
             })),
         });
-        let (known, directory) = read.await?;
-        if let Some(sessions_max) = known.filter(|_| !NodeBug::ForgottenSessionLimit.is_planted()) {
+        let (stored, directory) = read.await?;
+        if let Some(sessions_max) = stored.filter(|_| !NodeBug::ForgottenSessionLimit.is_planted())
+        {
             limits.sessions_max = original_limit(sessions_max, limits.sessions_max);
         } else {
             unsaved_in = Some(directory);
@@ -122,24 +123,24 @@ pub(super) async fn begin<S: StateMachine + 'static>(
     // An initial member reports its limit to peers only after the group has applied an entry under
     // it.
     let limit = SessionLimit::new(replica.sessions_max(), unsaved_in.is_none());
-    if asks.is_none() {
+    if limit_query.is_none() {
         limit.accept_messages();
     }
     let pending = PendingLimit {
         limits,
         limit: Arc::new(limit),
-        asks,
+        query: limit_query,
         unsaved_in,
     };
     Ok((replica, watch, pending))
 }
 
-/// Returns the group's original limit, and warns if this node was `given` another.
-fn original_limit(sessions_max: usize, given: usize) -> usize {
-    if sessions_max != given {
+/// Returns the group's original limit, and warns if the `configured` limit differs.
+fn original_limit(sessions_max: usize, configured: usize) -> usize {
+    if sessions_max != configured {
         tracing::warn!(
             "`sessions_max` stays {sessions_max}, the group's original limit: changing it to \
-             {given} could lose acknowledged commands"
+             {configured} could lose acknowledged commands"
         );
     }
     sessions_max
@@ -164,24 +165,24 @@ impl PendingLimit {
         let Some(directory) = self.unsaved_in else {
             return;
         };
-        let (limit, given, watch) = (self.limit, self.limits.sessions_max, watch.clone());
-        let asks = self.asks.filter(|_| !limit.is_open());
+        let (limit, configured, watch) = (self.limit, self.limits.sessions_max, watch.clone());
+        let limit_query = self.query.filter(|_| !limit.is_open());
         let task = Arc::clone(&transfers);
         task.spawn(async move {
             let written = |sessions_max| {
                 let (transfers, directory) = (Arc::clone(&transfers), directory.clone());
                 move || transfers.write(|_| write(&*directory.files, &directory.dir, sessions_max))
             };
-            if let Some(asks) = asks {
-                let told = tokio::select! {
-                    told = transfers.ask_limit(&limit, asks) => told,
+            if let Some(limit_query) = limit_query {
+                let peer_limit = tokio::select! {
+                    told = transfers.ask_limit(&limit, limit_query) => told,
                     // The only member of a group makes progress without any peer.
                     _ = watch.wait_until_applied(Index(1)) => None,
                 };
-                if let Some(sessions_max) = told {
+                if let Some(sessions_max) = peer_limit {
                     // Persist before the first entry arrives. After a crash, a node with records
                     // would no longer know that it has to ask.
-                    if keep(written(original_limit(sessions_max, given))).await {
+                    if retry_write(written(original_limit(sessions_max, configured))).await {
                         limit.learn(sessions_max);
                     }
                     return;
@@ -193,7 +194,7 @@ impl PendingLimit {
                 return;
             }
             limit.confirm();
-            keep(written(limit.max())).await;
+            retry_write(written(limit.max())).await;
         });
     }
 }
@@ -228,7 +229,7 @@ impl Announcer {
 
 /// Retries `write` until it succeeds. Returns false if the replica stops first, which `write`
 /// signals with `None`.
-async fn keep(write: impl Fn() -> Option<io::Result<()>> + Clone + Send + 'static) -> bool {
+async fn retry_write(write: impl Fn() -> Option<io::Result<()>> + Clone + Send + 'static) -> bool {
     let mut is_reported = false;
     loop {
         match blocking(write.clone()).await {
@@ -262,9 +263,9 @@ mod tests {
             2 => Some(Ok(())),
             _ => None,
         };
-        assert!(keep(write.clone()).await);
+        assert!(retry_write(write.clone()).await);
         assert_eq!(attempts.load(Relaxed), 3);
-        assert!(!keep(write).await, "its replica has ended");
+        assert!(!retry_write(write).await, "its replica has ended");
     }
 
     #[test]

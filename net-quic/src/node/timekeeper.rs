@@ -11,23 +11,23 @@ use std::{io, time::Duration};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 impl<A: LogProtocol> ReplicaNode<A> {
-    /// While this node leads, appends a command at the interval `every` that reports how long it
-    /// has led. `say` encodes the command for a state machine that keeps a
+    /// While this node leads, appends a command at the interval `period` that reports how long it
+    /// has led. `encode_tick` encodes the command for a state machine that keeps a
     /// [`LogClock`](consensus_core::LogClock). Call this on every node of the group. Each tick
     /// costs a command and a write, even if nothing depends on it. The task stops with the node.
     ///
     /// # Errors
-    /// If `every` is zero, or the operating system provides no random numbers for the clock's
+    /// If `period` is zero, or the operating system provides no random numbers for the clock's
     /// client ID.
     ///
     /// # Panics
     /// Outside a tokio runtime.
     pub fn keep_time(
         &self,
-        every: Duration,
-        say: impl Fn(Tick) -> Bytes + Send + 'static,
+        period: Duration,
+        encode_tick: impl Fn(Tick) -> Bytes + Send + 'static,
     ) -> Result<(), io::Error> {
-        if every.is_zero() {
+        if period.is_zero() {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "`keep_time` needs an interval above zero, such as a second",
@@ -40,7 +40,7 @@ impl<A: LogProtocol> ReplicaNode<A> {
             is_open: false,
             sequence: 0,
         };
-        tokio::spawn(keeper.run(self.leaderships(), every, say));
+        tokio::spawn(keeper.run(self.leaderships(), period, encode_tick));
         Ok(())
     }
 }
@@ -58,26 +58,26 @@ impl Timekeeper {
     async fn run(
         mut self,
         mut leaderships: Leaderships,
-        every: Duration,
-        say: impl Fn(Tick) -> Bytes,
+        period: Duration,
+        encode_tick: impl Fn(Tick) -> Bytes,
     ) {
-        let mut ticks = interval(every);
+        let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut leads: Option<(Epoch, Instant)> = None;
+        let mut leader_since: Option<(Epoch, Instant)> = None;
         loop {
             tokio::select! {
                 biased;
                 changed = leaderships.next() => {
                     let Some(now) = changed else { return };
                     let is_mine = now.leader == Some(self.node);
-                    leads = is_mine.then(|| (now.epoch, Instant::now()));
+                    leader_since = is_mine.then(|| (now.epoch, Instant::now()));
                 }
-                _ = ticks.tick() => if let Some((epoch, since)) = leads {
+                _ = ticks.tick() => if let Some((epoch, since)) = leader_since {
                     // Open the session before reading the clock, because a lease granted meanwhile
                     // counts from this tick.
                     self.open().await;
                     let led = since.elapsed().as_millis() as u64;
-                    self.tell(say(Tick { epoch, led })).await;
+                    self.propose_tick(encode_tick(Tick { epoch, led })).await;
                 }
             }
         }
@@ -91,12 +91,12 @@ impl Timekeeper {
     }
 
     /// A lost tick needs no retry, because each one carries the total time.
-    async fn tell(&mut self, command: Bytes) {
+    async fn propose_tick(&mut self, command: Bytes) {
         self.sequence += 1;
-        let told = self
+        let response = self
             .handle
             .call(self.client, Sequence(self.sequence), command);
-        if told.await == Answer::Refused(Refusal::SessionExpired) {
+        if response.await == Answer::Refused(Refusal::SessionExpired) {
             self.is_open = false;
         }
     }

@@ -14,7 +14,7 @@ use tracing::{Span, field::Empty};
 /// The span of a client request, from its arrival at this node to its response.
 pub(super) struct RequestTrace {
     span: Span,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl RequestTrace {
@@ -38,26 +38,30 @@ impl RequestTrace {
         );
         (!span.is_disabled()).then(|| Self {
             span,
-            began: Instant::now(),
+            started_at: Instant::now(),
         })
     }
 
     /// Records the leader and the applied index, which is that of the request or a later one.
-    pub(super) fn end(self, watch: &Watch, answer: &Answer) {
-        let leader = match answer {
-            Answer::Refused(Refusal::NotLeader(elsewhere)) => *elsewhere,
+    pub(super) fn end(self, watch: &Watch, response: &Answer) {
+        let leader = match response {
+            Answer::Refused(Refusal::NotLeader(leader_hint)) => *leader_hint,
             _ => watch.status().leader,
         };
         if let Some(leader) = leader {
             self.span.record("leader", leader.0);
         }
         self.span.record("index", watch.counts().applied);
-        let us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.span.in_scope(|| match answer {
-            Answer::Done(_) => tracing::trace!(target: "consensus_request", us, "done"),
-            Answer::Unknown => tracing::trace!(target: "consensus_request", us, "unknown"),
-            Answer::Refused(why) => {
-                tracing::trace!(target: "consensus_request", us, "refused: {why}");
+        let elapsed_us = u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.span.in_scope(|| match response {
+            Answer::Done(_) => {
+                tracing::trace!(target: "consensus_request", us = elapsed_us, "done")
+            }
+            Answer::Unknown => {
+                tracing::trace!(target: "consensus_request", us = elapsed_us, "unknown")
+            }
+            Answer::Refused(reason) => {
+                tracing::trace!(target: "consensus_request", us = elapsed_us, "refused: {reason}");
             }
         });
     }

@@ -140,15 +140,15 @@ impl ClusterCa {
         // Renewal preserves `not_before`, so only the directory's mtime shows when the certificate
         // was last renewed.
         let changed = fs::metadata(directory).and_then(|directory| directory.modified());
-        let known = [
+        let validity_starts = [
             (certificate, valid_since),
             (Path::new("ca.pem"), not_before_of(&self.certificate)?),
             (directory, changed.unwrap_or(valid_since)),
         ];
-        let later = known
+        let not_yet_valid = validity_starts
             .into_iter()
             .find(|(_, since)| *since > now + CLOCK_BEHIND);
-        if let Some((file, since)) = later {
+        if let Some((file, since)) = not_yet_valid {
             return Err(NetError::ClockBehind {
                 file: file.to_owned(),
                 since: verify::day_of(since),
@@ -164,7 +164,7 @@ impl ClusterCa {
         let mode = match fs::metadata(certificate) {
             // Keep the mode: it may deliberately let other users read the certificate, who have the
             // key in a separate file.
-            Ok(found) if has_key => found.permissions().mode() & 0o777,
+            Ok(metadata) if has_key => metadata.permissions().mode() & 0o777,
             _ if has_key => 0o600,
             _ => 0o644,
         };
@@ -200,7 +200,7 @@ impl ClusterCa {
         Ok(params.signed_by(key, &issuer)?.into())
     }
 
-    /// Signs a certificate revocation list (CRL) for the certificates in `taken_back`. A
+    /// Signs a certificate revocation list (CRL) for the certificates in `to_revoke`. A
     /// certificate is accepted again once no CRL lists it, so a CRL that replaces others must
     /// include their entries. [`revoke_more`](Self::revoke_more) does that.
     ///
@@ -208,9 +208,9 @@ impl ClusterCa {
     /// If a certificate cannot be parsed, or the system's random number generator fails.
     pub fn revoke(
         &self,
-        taken_back: &[&CertificateDer<'_>],
+        to_revoke: &[&CertificateDer<'_>],
     ) -> Result<CertificateRevocationListDer<'static>, NetError> {
-        self.revoke_more(taken_back, &[])
+        self.revoke_more(to_revoke, &[])
     }
 
     /// Like `revoke`, but also includes the entries of this CA's `earlier` CRLs, except for the
@@ -220,16 +220,16 @@ impl ClusterCa {
     /// If a certificate or CRL cannot be parsed, or the system's random number generator fails.
     pub fn revoke_more(
         &self,
-        taken_back: &[&CertificateDer<'_>],
+        to_revoke: &[&CertificateDer<'_>],
         earlier: &[CertificateRevocationListDer<'_>],
     ) -> Result<CertificateRevocationListDer<'static>, NetError> {
         let now = platform::wall_clock();
         let epoch = rcgen::date_time_ymd(1970, 1, 1);
-        let since = |moment: SystemTime| moment.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = |instant: SystemTime| instant.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut revoked_at_by_serial = BTreeMap::new();
         // Never list the CA's own certificate: every peer that presents its full chain would be
         // rejected.
-        let (_, own) =
+        let (_, ca_certificate) =
             X509Certificate::from_der(&self.certificate).map_err(|_| NameError::Unparsable)?;
         for list in earlier {
             let (_, parsed) = CertificateRevocationList::from_der(list).map_err(|error| {
@@ -237,13 +237,15 @@ impl ClusterCa {
             })?;
             if self.has_signed(list) {
                 let others = parsed.iter_revoked_certificates();
-                for one in others.filter(|one| one.raw_serial() != own.raw_serial()) {
-                    let time = one.revocation_date.to_datetime();
-                    revoked_at_by_serial.insert(one.raw_serial().to_vec(), time);
+                for candidate in
+                    others.filter(|candidate| candidate.raw_serial() != ca_certificate.raw_serial())
+                {
+                    let time = candidate.revocation_date.to_datetime();
+                    revoked_at_by_serial.insert(candidate.raw_serial().to_vec(), time);
                 }
             }
         }
-        for certificate in taken_back {
+        for certificate in to_revoke {
             let (_, parsed) =
                 X509Certificate::from_der(certificate).map_err(|_| NameError::Unparsable)?;
             let time = revoked_at_by_serial.entry(parsed.raw_serial().to_vec());
@@ -273,12 +275,14 @@ impl ClusterCa {
     /// issuer names only.
     #[must_use]
     pub fn has_issued(&self, certificate: &CertificateDer<'_>) -> bool {
-        let (own, other) = (&self.certificate, certificate);
+        let (ca_certificate, other) = (&self.certificate, certificate);
         match (
-            X509Certificate::from_der(own),
+            X509Certificate::from_der(ca_certificate),
             X509Certificate::from_der(other),
         ) {
-            (Ok((_, own)), Ok((_, other))) => own.subject().as_raw() == other.issuer().as_raw(),
+            (Ok((_, ca_certificate)), Ok((_, other))) => {
+                ca_certificate.subject().as_raw() == other.issuer().as_raw()
+            }
             _ => false,
         }
     }
@@ -291,7 +295,9 @@ impl ClusterCa {
             X509Certificate::from_der(&self.certificate),
             CertificateRevocationList::from_der(list),
         ) {
-            (Ok((_, own)), Ok((_, list))) => own.subject().as_raw() == list.issuer().as_raw(),
+            (Ok((_, ca_certificate)), Ok((_, list))) => {
+                ca_certificate.subject().as_raw() == list.issuer().as_raw()
+            }
             _ => false,
         }
     }
@@ -347,7 +353,9 @@ impl ClusterCa {
         let old = trusted.first().ok_or(NameError::Unparsable)?;
         let new = Self::generate(Name::of(old)?.cluster)?;
         trusted.push(new.certificate.clone());
-        let blocks = trusted.iter().map(|one| identity::pem("CERTIFICATE", one));
+        let blocks = trusted
+            .iter()
+            .map(|candidate| identity::pem("CERTIFICATE", candidate));
         // Write the key last, so that the old CA stays usable if this is interrupted.
         identity::write(&file, &blocks.collect::<String>(), 0o644)?;
         new.save_key(directory)?;
@@ -367,11 +375,12 @@ impl ClusterCa {
         })?;
         // During a rotation the file also holds the old CA, so select the certificate by its key.
         let all = identity::certificates(&file)?.into_iter();
-        let mut own = all.filter(|one| {
-            X509Certificate::from_der(one)
-                .is_ok_and(|(_, one)| one.public_key().raw == key.subject_public_key_info())
+        let mut matching = all.filter(|candidate| {
+            X509Certificate::from_der(candidate).is_ok_and(|(_, candidate)| {
+                candidate.public_key().raw == key.subject_public_key_info()
+            })
         });
-        let certificate = own.next().ok_or(NetError::OtherKey {
+        let certificate = matching.next().ok_or(NetError::OtherKey {
             file,
             key: key_file,
         })?;
@@ -407,19 +416,23 @@ fn not_before_of(certificate: &CertificateDer<'_>) -> Result<SystemTime, NetErro
 /// Appends a certificate that is about to be replaced to the archive in `file`, and prunes expired
 /// ones.
 fn archive_replaced(old: &CertificateDer<'static>, file: &Path) -> Result<(), NetError> {
-    let is_there = pem_file::is_there(file);
-    let mut all = match is_there {
+    let exists = pem_file::is_there(file);
+    let mut all = match exists {
         true => identity::certificates(file)?,
         false => Vec::new(),
     };
-    all.retain(|one| one != old);
+    all.retain(|candidate| candidate != old);
     all.push(old.clone());
     // A node with a slow clock accepts an expired certificate for a little longer.
     let now = platform::wall_clock() - CLOCK_ALLOWANCE;
-    let is_valid = |one: &&CertificateDer<'_>| Name::of(one).is_ok_and(|name| name.not_after > now);
+    let is_valid = |candidate: &&CertificateDer<'_>| {
+        Name::of(candidate).is_ok_and(|name| name.not_after > now)
+    };
     let valid = all.iter().filter(is_valid);
-    let text: String = valid.map(|one| identity::pem("CERTIFICATE", one)).collect();
-    match text.is_empty() && !is_there {
+    let text: String = valid
+        .map(|candidate| identity::pem("CERTIFICATE", candidate))
+        .collect();
+    match text.is_empty() && !exists {
         true => Ok(()),
         // A file without certificates would fail to parse next time.
         false if text.is_empty() => fs::remove_file(file).map_err(|source| NetError::File {
@@ -436,13 +449,13 @@ fn archive_replaced(old: &CertificateDer<'static>, file: &Path) -> Result<(), Ne
 /// another CA of the same cluster.
 fn authority(cluster: ClusterId, key: &KeyPair) -> CertificateParams {
     let digest = ring::digest::digest(&ring::digest::SHA256, key.public_key_raw());
-    let mark: String = digest.as_ref()[..8]
+    let fingerprint: String = digest.as_ref()[..8]
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.distinguished_name = common_name(&format!("consensus cluster {cluster} {mark}"));
+    params.distinguished_name = common_name(&format!("consensus cluster {cluster} {fingerprint}"));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     if let Ok(name) = uri(cluster, Role::Authority).try_into() {
         params.subject_alt_names = vec![SanType::URI(name)];
@@ -476,7 +489,7 @@ fn serial() -> Result<SerialNumber, NetError> {
 
 fn validity(params: &mut CertificateParams, not_before: SystemTime, not_after: SystemTime) {
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    let since = |moment: SystemTime| moment.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
     params.not_before = epoch + since(not_before);
     params.not_after = epoch + since(not_after);
 }

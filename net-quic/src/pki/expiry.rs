@@ -18,46 +18,49 @@ const WARNINGS: [Duration; 3] = [
 ];
 
 /// Returns the delay until the next warning (zero if it is due now) and that warning's threshold.
-/// `left` is the remaining lifetime, and `warned` the threshold of the last warning.
-fn next(left: Duration, warned: Option<Duration>) -> Option<(Duration, Duration)> {
+/// `remaining` is the remaining lifetime, and `warned` the threshold of the last warning.
+fn next(remaining: Duration, warned: Option<Duration>) -> Option<(Duration, Duration)> {
     // If more time is left than at the last warning, the clock was ahead then: ignore that warning.
-    let warned = warned.filter(|warned| left <= *warned);
-    let mut later = WARNINGS
+    let warned = warned.filter(|warned| remaining <= *warned);
+    let mut upcoming = WARNINGS
         .into_iter()
         .filter(|before| warned.is_none_or(|warned| *before < warned));
     // If several warnings are due, log only the most urgent.
-    let due = WARNINGS.into_iter().rev().find(|before| left <= *before);
+    let due = WARNINGS
+        .into_iter()
+        .rev()
+        .find(|before| remaining <= *before);
     match due {
         Some(due) if warned.is_none_or(|warned| due < warned) => Some((Duration::ZERO, due)),
-        _ => later
-            .find(|before| *before < left)
-            .map(|before| (left - before, before)),
+        _ => upcoming
+            .find(|before| *before < remaining)
+            .map(|before| (remaining - before, before)),
     }
 }
 
-/// Warns 30, 7 and 1 days before the certificate of `whose` expires, starting over whenever the
+/// Warns 30, 7 and 1 days before the certificate of `owner` expires, starting over whenever the
 /// certificate changes. Returns when the sender is dropped.
-pub(crate) async fn watch(mut ends: watch::Receiver<SystemTime>, whose: &'static str) {
+pub(crate) async fn watch(mut expiry: watch::Receiver<SystemTime>, owner: &'static str) {
     let mut warned = None;
     loop {
-        let not_after = *ends.borrow_and_update();
-        let left = not_after
+        let not_after = *expiry.borrow_and_update();
+        let remaining = not_after
             .duration_since(platform::wall_clock())
             .unwrap_or_default();
-        let due = next(left, warned);
+        let due = next(remaining, warned);
         // The wall clock can jump, so read it again at least once a day.
         let wait = due.map_or(DAY, |(wait, _)| wait.min(DAY));
         if let Some((Duration::ZERO, before)) = due {
             warned = Some(before);
             tracing::warn!(
-                seconds = left.as_secs(),
-                "the certificate of {whose} expires soon: issue another and reload it"
+                seconds = remaining.as_secs(),
+                "the certificate of {owner} expires soon: issue another and reload it"
             );
             continue;
         }
         select! {
             () = sleep_until(Instant::now() + wait) => {}
-            changed = ends.changed() => match changed {
+            changed = expiry.changed() => match changed {
                 Ok(()) => warned = None,
                 Err(_) => return,
             }
@@ -71,15 +74,15 @@ mod tests {
 
     /// The warning times, in days before expiry, for a certificate with `days` left.
     fn warnings(days: u64) -> Vec<u64> {
-        let (mut left, mut warned, mut given) = (DAY * days as u32, None, Vec::new());
-        while let Some((wait, before)) = next(left, warned) {
-            left -= wait;
+        let (mut remaining, mut warned, mut warnings) = (DAY * days as u32, None, Vec::new());
+        while let Some((wait, before)) = next(remaining, warned) {
+            remaining -= wait;
             if wait.is_zero() {
                 warned = Some(before);
-                given.push(left.as_secs() / DAY.as_secs());
+                warnings.push(remaining.as_secs() / DAY.as_secs());
             }
         }
-        given
+        warnings
     }
 
     #[test]

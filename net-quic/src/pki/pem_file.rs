@@ -42,41 +42,44 @@ pub(crate) const LISTS: &[&str] = &["X509 CRL"];
 /// Labels that are ignored in any file, because people keep everything in one.
 const IGNORED_LABELS: &[&str] = &["EC PARAMETERS", "DH PARAMETERS", "PUBLIC KEY"];
 
-/// Returns the line number and DER of every block in `file` whose label is in `wanted`. `what`
+/// Returns the line number and DER of every block in `file` whose label is in `labels`. `description`
 /// describes the expected content for error messages.
 ///
 /// # Errors
 /// As [`read()`], or if the file has no wanted block or has an unsupported one.
 pub(crate) fn all(
     file: &Path,
-    wanted: &[&str],
-    what: &'static str,
+    labels: &[&str],
+    description: &'static str,
 ) -> Result<Vec<(usize, Vec<u8>)>, NetError> {
     let blocks = match read(file)? {
         Content::Der(der) => return Ok(vec![(1, der)]),
         Content::Blocks(blocks) => blocks,
     };
-    let mut found = Vec::new();
+    let mut matching = Vec::new();
     for block in blocks {
         let label = &block.label[..];
         let is_known = [CERTIFICATES, LISTS, IGNORED_LABELS]
             .iter()
             .any(|l| l.contains(&label));
-        if wanted.contains(&label) {
-            found.push((block.line, block.der));
+        if labels.contains(&label) {
+            matching.push((block.line, block.der));
         } else if !is_known && !label.ends_with("PRIVATE KEY") {
             let problem = format!(
                 "a block of {label} cannot be read here, write it as {}",
-                wanted[0]
+                labels[0]
             );
             return Err(problem_at(file, block.line, problem));
         }
     }
-    if found.is_empty() {
+    if matching.is_empty() {
         let file = file.to_owned();
-        return Err(NetError::Pem { file, what });
+        return Err(NetError::Pem {
+            file,
+            what: description,
+        });
     }
-    Ok(found)
+    Ok(matching)
 }
 
 /// Returns the text of all blocks in `file` except its first certificate, and whether they include
@@ -109,8 +112,8 @@ pub(crate) fn problem_at(file: &Path, line: usize, problem: impl Into<String>) -
 /// Whether an optional file exists. A dangling symlink, such as one to an unmounted disk, counts as
 /// existing: its content is unreadable, not absent, and must not be skipped.
 pub(crate) fn is_there(file: &Path) -> bool {
-    let found = file.symlink_metadata();
-    !found.is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    let metadata = file.symlink_metadata();
+    !metadata.is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
 /// Builds the error for a file that could not be read.
@@ -167,9 +170,10 @@ fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
     let mut blocks = Vec::new();
     let mut rest = text;
     let line_of = |rest: &str| text[..text.len() - rest.len()].matches('\n').count() + 1;
-    while let Some(at) = rest.find(BEGIN) {
-        check_between_blocks(&rest[..at]).map_err(|(after, why)| (line_of(rest) + after, why))?;
-        let block = &rest[at..];
+    while let Some(offset) = rest.find(BEGIN) {
+        check_between_blocks(&rest[..offset])
+            .map_err(|(after, reason)| (line_of(rest) + after, reason))?;
+        let block = &rest[offset..];
         let line = line_of(block);
         let no_end = |label: &str| {
             (
@@ -189,7 +193,7 @@ fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
             .strip_prefix(label)
             .and_then(|after| after.strip_prefix(DASHES))
             .ok_or_else(|| (line, format!("a block of {label} has the end of another")))?;
-        let decoded = decode(label, body).map_err(|why| (line, why))?;
+        let decoded = decode(label, body).map_err(|reason| (line, reason))?;
         blocks.push(Block {
             line,
             text: block[..block.len() - after.len()].to_owned(),
@@ -197,7 +201,7 @@ fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
         });
         rest = after;
     }
-    check_between_blocks(rest).map_err(|(after, why)| (line_of(rest) + after, why))?;
+    check_between_blocks(rest).map_err(|(after, reason)| (line_of(rest) + after, reason))?;
     Ok(blocks)
 }
 
@@ -205,17 +209,18 @@ fn blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
 /// holds the line offset within `text`.
 fn check_between_blocks(text: &str) -> Result<(), (usize, String)> {
     for (number, line) in text.lines().enumerate() {
-        let words = line.trim();
-        let is_marker = words.contains("--") && (words.contains("BEGIN") || words.contains("END"));
+        let trimmed = line.trim();
+        let is_marker =
+            trimmed.contains("--") && (trimmed.contains("BEGIN") || trimmed.contains("END"));
         if is_marker {
-            let what = "the beginning of a block is missing or misspelt";
+            let description = "the beginning of a block is missing or misspelt";
             return Err((
                 number,
-                format!("{what}: it is `-----BEGIN CERTIFICATE-----`"),
+                format!("{description}: it is `-----BEGIN CERTIFICATE-----`"),
             ));
         }
         let is_data = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
-        if words.len() >= 60 && words.bytes().all(is_data) {
+        if trimmed.len() >= 60 && trimmed.bytes().all(is_data) {
             return Err((number, "these lines belong to no block".to_owned()));
         }
     }

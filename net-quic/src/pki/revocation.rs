@@ -38,7 +38,7 @@ impl Revoked {
                 NetError::Tls(format!("a list of revoked certificates: {error}"))
             })?;
             let marks = list.iter_revoked_certificates();
-            revoked.extend(marks.map(|one| certificate_key(one.raw_serial(), list.issuer())));
+            revoked.extend(marks.map(|entry| certificate_key(entry.raw_serial(), list.issuer())));
         }
         Ok(Self(revoked, lists.to_vec()))
     }
@@ -46,9 +46,9 @@ impl Revoked {
     /// Whether any of these certificates is revoked. Unparsable certificates count as not revoked.
     pub(crate) fn contains_any(&self, certificates: &[CertificateDer<'_>]) -> bool {
         certificates.iter().any(|certificate| {
-            X509Certificate::from_der(certificate).is_ok_and(|(_, one)| {
+            X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
                 self.0
-                    .contains(&certificate_key(one.raw_serial(), one.issuer()))
+                    .contains(&certificate_key(parsed.raw_serial(), parsed.issuer()))
             })
         })
     }
@@ -152,14 +152,14 @@ mod tests {
         Issuer::new(params, KeyPair::generate().unwrap())
     }
 
-    fn issue(by: &Authority, number: &[u8]) -> CertificateDer<'static> {
+    fn issue(issuer: &Authority, number: &[u8]) -> CertificateDer<'static> {
         let mut params = CertificateParams::default();
         params.serial_number = Some(SerialNumber::from_slice(number));
-        let certificate = params.signed_by(&KeyPair::generate().unwrap(), by);
+        let certificate = params.signed_by(&KeyPair::generate().unwrap(), issuer);
         certificate.unwrap().into()
     }
 
-    fn revoke(by: &Authority, number: &[u8]) -> CertificateRevocationListDer<'static> {
+    fn revoke(issuer: &Authority, number: &[u8]) -> CertificateRevocationListDer<'static> {
         let params = CertificateRevocationListParams {
             this_update: date_time_ymd(2026, 1, 1),
             next_update: date_time_ymd(2027, 1, 1),
@@ -173,7 +173,7 @@ mod tests {
             }],
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        params.signed_by(by).unwrap().into()
+        params.signed_by(issuer).unwrap().into()
     }
 
     /// `openssl ca` assigns sequential serials. Regression test: the new CA's third certificate was
@@ -191,7 +191,7 @@ mod tests {
         assert!(!is_revoked(&lists, issue(&new, &[3])));
         assert!(!is_revoked(&lists, issue(&old, &[4])));
 
-        let drawn = [7; 16];
-        assert!(is_revoked(&[revoke(&new, &drawn)], issue(&old, &drawn)));
+        let serial = [7; 16];
+        assert!(is_revoked(&[revoke(&new, &serial)], issue(&old, &serial)));
     }
 }

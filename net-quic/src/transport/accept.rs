@@ -22,28 +22,28 @@ use tokio::time::timeout;
 /// A slot in an endpoint-wide limit, released on drop.
 pub(crate) struct Slot {
     shared: Arc<Shared>,
-    of: fn(&Shared) -> &AtomicUsize,
+    counter: fn(&Shared) -> &AtomicUsize,
 }
 
 impl Slot {
-    /// Takes a slot, unless `most` are in use.
+    /// Takes a slot, unless `limit` are in use.
     pub(crate) fn take(
         shared: &Arc<Shared>,
-        of: fn(&Shared) -> &AtomicUsize,
-        most: usize,
+        select: fn(&Shared) -> &AtomicUsize,
+        limit: usize,
     ) -> Option<Self> {
-        let count = of(shared).fetch_add(1, AcqRel);
+        let count = select(shared).fetch_add(1, AcqRel);
         let slot = Self {
             shared: Arc::clone(shared),
-            of,
+            counter: select,
         };
-        (count < most).then_some(slot)
+        (count < limit).then_some(slot)
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        (self.of)(&self.shared).fetch_sub(1, AcqRel);
+        (self.counter)(&self.shared).fetch_sub(1, AcqRel);
         let is_closing = *self.shared.closing.borrow();
         if is_closing {
             // Wakes the task that waits for the last client to disconnect.
@@ -55,28 +55,31 @@ impl Drop for Slot {
 /// A slot in a per-key limit, released on drop.
 struct KeyedSlot<K: Ord> {
     shared: Arc<Shared>,
-    of: fn(&Shared) -> &Quota<K>,
+    quota: fn(&Shared) -> &Quota<K>,
     kind: K,
 }
 
 impl<K: Ord + Clone> KeyedSlot<K> {
-    /// Takes a slot, unless `most` are in use for the key `kind`.
+    /// Takes a slot, unless `limit` are in use for the key `kind`.
     fn admit(
         shared: &Arc<Shared>,
-        of: fn(&Shared) -> &Quota<K>,
+        select: fn(&Shared) -> &Quota<K>,
         kind: K,
-        most: usize,
+        limit: usize,
     ) -> Option<Self> {
-        let mut quota = of(shared).0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut quota = select(shared)
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let count = quota.get(&kind).copied().unwrap_or(0);
-        if count >= most {
+        if count >= limit {
             return None;
         }
         quota.insert(kind.clone(), count + 1);
         drop(quota);
         Some(Self {
             shared: Arc::clone(shared),
-            of,
+            quota: select,
             kind,
         })
     }
@@ -84,7 +87,7 @@ impl<K: Ord + Clone> KeyedSlot<K> {
 
 impl<K: Ord> Drop for KeyedSlot<K> {
     fn drop(&mut self) {
-        let quota = &(self.of)(&self.shared).0;
+        let quota = &(self.quota)(&self.shared).0;
         let mut quota = quota.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = quota.get_mut(&self.kind) {
             *count -= 1;
@@ -124,9 +127,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         };
         // A single address must not be able to take all handshake slots.
         let from = origin(incoming.remote_address().ip());
-        let most = limits.handshakes_from_one;
+        let max_handshakes = limits.handshakes_from_one;
         let Some(address_slot) =
-            KeyedSlot::admit(&shared, |s| &s.handshakes_by_address, from, most)
+            KeyedSlot::admit(&shared, |s| &s.handshakes_by_address, from, max_handshakes)
         else {
             shared.stats.add(Counter::TurnedAway, 1);
             incoming.refuse();
@@ -166,10 +169,10 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
             return shared.stats.refuse(counter, address.ip(), error);
         }
         Err(_) => {
-            let why = "no handshake in time";
+            let reason = "no handshake in time";
             return shared
                 .stats
-                .refuse(Counter::HandshakeTimeout, address.ip(), why);
+                .refuse(Counter::HandshakeTimeout, address.ip(), reason);
         }
     };
     if protocol(&connection).as_deref() == Some(tls::PROBE) {
@@ -227,23 +230,23 @@ async fn establish(
         }
     };
     let name = handshake::name(connection, &shared.hello)?;
-    let may = match name.role {
+    let is_allowed = match name.role {
         Role::Node(_) => is_peer,
         Role::Client | Role::Operator => !is_peer,
         Role::Authority => false,
     };
-    if !may {
+    if !is_allowed {
         let protocol = if is_peer { "peers" } else { "clients" };
-        let why = format!(
+        let reason = format!(
             "a certificate of {} may not speak the protocol of {protocol}",
             name.role
         );
-        return Err(CloseReason::new(Counter::RoleRefused, why));
+        return Err(CloseReason::new(Counter::RoleRefused, reason));
     }
     let hello = &shared.hello_to(name.role);
     if name.role == Role::Node(hello.node) {
-        let why = "the connection shows this node's own certificate";
-        return Err(CloseReason::new(Counter::IdentityMismatch, why));
+        let reason = "the connection shows this node's own certificate";
+        return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
     let admit = || {
         shared.check_revoked(connection)?;
@@ -265,12 +268,12 @@ fn admit_client(
     shared: &Arc<Shared>,
     connection: &Connection,
 ) -> Result<AdmittedClient, CloseReason> {
-    let turned_away = |why: &str| CloseReason::new(Counter::TurnedAway, why);
-    let slots = slots(shared, connection).map_err(|why| {
+    let turned_away = |reason: &str| CloseReason::new(Counter::TurnedAway, reason);
+    let slots = slots(shared, connection).map_err(|reason| {
         let from = connection.remote_address().ip();
-        let told = format!("{why}: raise `Limits::clients`, or `clients` in the node's file");
-        shared.stats.refuse(Counter::ClientsRefused, from, told);
-        turned_away(why)
+        let message = format!("{reason}: raise `Limits::clients`, or `clients` in the node's file");
+        shared.stats.refuse(Counter::ClientsRefused, from, message);
+        turned_away(reason)
     })?;
     let service = shared.service();
     let service = service.ok_or_else(|| turned_away("not serving yet"))?;
@@ -283,15 +286,15 @@ fn slots(
     shared: &Arc<Shared>,
     connection: &Connection,
 ) -> Result<(Slot, KeyedSlot<Vec<u8>>), &'static str> {
-    let (most, of_one) = (shared.limits.clients, shared.limits.clients_of_one);
-    let slot = Slot::take(shared, |s| &s.clients, most).ok_or("too many clients")?;
+    let (max_clients, max_per_certificate) = (shared.limits.clients, shared.limits.clients_of_one);
+    let slot = Slot::take(shared, |s| &s.clients, max_clients).ok_or("too many clients")?;
     let chain = handshake::chain(connection);
     let certificate = chain.first().map(|first| first.to_vec());
     let member = KeyedSlot::admit(
         shared,
         |s| &s.clients_by_certificate,
         certificate.unwrap_or_default(),
-        of_one,
+        max_per_certificate,
     );
     let member = member.ok_or("too many clients with this certificate")?;
     Ok((slot, member))
@@ -323,10 +326,13 @@ mod tests {
 
     #[test]
     fn a_network_of_ipv6_is_one_place_and_an_address_of_ipv4_another() {
-        let at = |text: &str| origin(text.parse().expect("an address"));
-        assert_eq!(at("2001:db8:1:2::1"), at("2001:db8:1:2:ffff::9"));
-        assert_ne!(at("2001:db8:1:2::1"), at("2001:db8:1:3::1"));
-        assert_ne!(at("192.0.2.1"), at("192.0.2.2"));
-        assert_eq!(at("::ffff:192.0.2.1"), at("192.0.2.1"));
+        let origin_of = |text: &str| origin(text.parse().expect("an address"));
+        assert_eq!(
+            origin_of("2001:db8:1:2::1"),
+            origin_of("2001:db8:1:2:ffff::9")
+        );
+        assert_ne!(origin_of("2001:db8:1:2::1"), origin_of("2001:db8:1:3::1"));
+        assert_ne!(origin_of("192.0.2.1"), origin_of("192.0.2.2"));
+        assert_eq!(origin_of("::ffff:192.0.2.1"), origin_of("192.0.2.1"));
     }
 }

@@ -76,18 +76,18 @@ impl PeerLocation {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AddressBook {
     /// The configured nodes. A node without a usable address is still listed.
-    told: BTreeMap<NodeId, Vec<HostAddress>>,
+    configured: BTreeMap<NodeId, Vec<HostAddress>>,
     group: Option<Arc<Group>>,
     /// The last committed membership before `group`. It catches up a while after a change. Until
     /// then removed members stay connected, because one of them may be the leader.
-    settled: Option<Arc<Group>>,
+    committed: Option<Arc<Group>>,
     /// The members of a host's other groups, as far as their logs list addresses or disks.
     others: OtherGroups,
 }
 
 impl AddressBook {
-    pub(crate) fn tell(&mut self, told: BTreeMap<NodeId, Vec<HostAddress>>) {
-        self.told = told;
+    pub(crate) fn tell(&mut self, configured: BTreeMap<NodeId, Vec<HostAddress>>) {
+        self.configured = configured;
     }
 
     pub(crate) fn group(&mut self, group: Arc<Group>) {
@@ -96,7 +96,7 @@ impl AddressBook {
             && before.is_settled
             && before.index != index
         {
-            self.settled = Some(before);
+            self.committed = Some(before);
         }
     }
 
@@ -108,63 +108,64 @@ impl AddressBook {
         group: GroupId,
         members: impl IntoIterator<Item = Member>,
     ) -> bool {
-        let says = |member: &Member| member.disk != DiskId::default() || !member.context.is_empty();
-        let members = members.into_iter().filter(says);
+        let has_details =
+            |member: &Member| member.disk != DiskId::default() || !member.context.is_empty();
+        let members = members.into_iter().filter(has_details);
         self.others.set(group, members.collect())
     }
 
     /// Ends the grace period after a change. If the change is committed, removed members are
     /// dropped.
     pub(crate) fn part(&mut self) {
-        let settled = self.group.as_ref().filter(|group| group.is_settled);
-        self.settled = settled.or(self.settled.as_ref()).cloned();
+        let committed = self.group.as_ref().filter(|group| group.is_settled);
+        self.committed = committed.or(self.committed.as_ref()).cloned();
     }
 
-    /// The nodes that `me` has to dial. Addresses from the log come before configured ones, and all
+    /// The nodes that `local_node` has to dial. Addresses from the log come before configured ones, and all
     /// are tried, because either source may be stale.
     ///
     /// Removed members are dropped only a while after the removal commits, because a removed leader
-    /// still waits for replies. If `me` is not a member, no node is dropped: it may be lagging, and
+    /// still waits for replies. If `local_node` is not a member, no node is dropped: it may be lagging, and
     /// needs any node that it can catch up from.
     ///
     /// The members of other groups are added to the result.
-    pub(crate) fn all(&self, me: NodeId) -> SortedMap<NodeId, PeerLocation> {
-        let mut all = self.of_group(me);
+    pub(crate) fn all(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
+        let mut all = self.of_group(local_node);
         for (node, facts) in self.others.facts() {
-            let known = all.entry(*node).or_default();
+            let location = all.entry(*node).or_default();
             match facts {
-                MemberFact::At(host) => known.add(host),
-                MemberFact::On(device) => known.devices.push(*device),
+                MemberFact::At(host) => location.add(host),
+                MemberFact::On(device) => location.devices.push(*device),
                 MemberFact::Member => {}
             }
         }
         all
     }
 
-    fn of_group(&self, me: NodeId) -> SortedMap<NodeId, PeerLocation> {
+    fn of_group(&self, local_node: NodeId) -> SortedMap<NodeId, PeerLocation> {
         let mut all = SortedMap::<NodeId, PeerLocation>::new();
-        let newest = self.group.iter().chain(&self.settled);
+        let newest = self.group.iter().chain(&self.committed);
         for group in newest {
             let members = &group.members;
-            let belonging = members.voters.iter().chain(&members.learners);
-            for member in belonging.chain(&members.outgoing) {
+            let all_members = members.voters.iter().chain(&members.learners);
+            for member in all_members.chain(&members.outgoing) {
                 let disk = Some(member.disk).filter(|disk| *disk != DiskId::default());
-                let known = all.entry(member.node).or_insert_with(|| PeerLocation {
+                let location = all.entry(member.node).or_insert_with(|| PeerLocation {
                     devices: disk.map(device).into_iter().collect(),
                     ..PeerLocation::default()
                 });
-                host_of(member).iter().for_each(|host| known.add(host));
+                host_of(member).iter().for_each(|host| location.add(host));
             }
         }
-        for (node, addresses) in &self.told {
-            let known = all.entry(*node).or_default();
-            addresses.iter().for_each(|address| known.add(address));
+        for (node, addresses) in &self.configured {
+            let location = all.entry(*node).or_default();
+            addresses.iter().for_each(|address| location.add(address));
         }
-        let (Some(group), Some(settled)) = (&self.group, &self.settled) else {
+        let (Some(group), Some(committed)) = (&self.group, &self.committed) else {
             return all;
         };
-        let parted = settled.index == group.index;
-        if parted && group.index.0 > 0 && group.member(me).is_some() {
+        let is_committed = committed.index == group.index;
+        if is_committed && group.index.0 > 0 && group.member(local_node).is_some() {
             all.retain(|node, _| group.member(*node).is_some());
         }
         all
@@ -178,13 +179,15 @@ impl AddressBook {
 
     /// The addresses to advertise to clients: those of all groups' members, or of all configured
     /// nodes if the contract has no membership.
-    pub(crate) fn for_clients(&self, me: NodeId) -> BTreeMap<NodeId, Vec<HostAddress>> {
-        let all = self.all(me).into_iter();
+    pub(crate) fn for_clients(&self, local_node: NodeId) -> BTreeMap<NodeId, Vec<HostAddress>> {
+        let all = self.all(local_node).into_iter();
         let group = self.group.as_ref();
         let is_member = |node| group.is_none_or(|group| group.member(node).is_some());
         let others: SortedSet<_> = self.others.facts().map(|(node, _)| *node).collect();
         let members = all.filter(|(node, _)| is_member(*node) || others.contains(node));
-        members.map(|(node, at)| (node, at.addresses)).collect()
+        members
+            .map(|(node, location)| (node, location.addresses))
+            .collect()
     }
 }
 
@@ -275,7 +278,7 @@ mod tests {
     #[test]
     fn a_newcomer_that_goes_again_is_reached_until_that_is_certain() {
         let four = member(NodeId(4), DiskId(7), at(40));
-        let with = |voters: &[Member], index, is_settled| {
+        let group_with = |voters: &[Member], index, is_settled| {
             Arc::new(Group {
                 index: Index(index),
                 members: Membership {
@@ -286,13 +289,13 @@ mod tests {
             })
         };
         let mut book = book(&[bare(1), bare(2), four.clone()], true);
-        book.group(with(&[bare(1), bare(2)], 12, false));
+        book.group(group_with(&[bare(1), bare(2)], 12, false));
         assert_eq!(
             book.all(NodeId(1))[&NodeId(4)].addresses,
             [host(40)],
             "it may lead"
         );
-        book.group(with(&[bare(1), bare(2)], 12, true));
+        book.group(group_with(&[bare(1), bare(2)], 12, true));
         let all = book.all(NodeId(1));
         assert!(all.contains_key(&NodeId(4)), "it may wait for responses");
         book.part();
@@ -355,10 +358,10 @@ mod tests {
             clients,
             [(NodeId(1), vec![host(1)]), (NodeId(4), vec![host(40)])].into()
         );
-        let mut alone = AddressBook::default();
-        alone.tell([(NodeId(2), vec![host(2)])].into());
+        let mut empty_book = AddressBook::default();
+        empty_book.tell([(NodeId(2), vec![host(2)])].into());
         assert_eq!(
-            alone.for_clients(NodeId(1)),
+            empty_book.for_clients(NodeId(1)),
             [(NodeId(2), vec![host(2)])].into()
         );
     }

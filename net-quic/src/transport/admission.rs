@@ -187,9 +187,9 @@ impl Shared {
             return Some(Counter::DroppedEarly);
         };
         // Warn only now: a peer that sends nothing may not have started its replica yet.
-        let (node, disk, why) = (peer.node, claim.disk, describe_rejection(*rejection, claim));
+        let (node, disk, reason) = (peer.node, claim.disk, describe_rejection(*rejection, claim));
         if gate.warned.replace(disk) != Some(disk) {
-            tracing::warn!(group = GROUP.0, %node, %disk, "{why}");
+            tracing::warn!(group = GROUP.0, %node, %disk, "{reason}");
         }
         Some(Counter::OtherDisk)
     }

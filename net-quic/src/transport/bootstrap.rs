@@ -20,7 +20,7 @@ use std::{
 use tokio::sync::{Notify, watch};
 
 /// The wire version that introduced the settings exchange also introduced the disk query.
-const ASK_DISK_SINCE: u8 = SETTINGS_SINCE;
+const DISK_QUERY_SINCE: u8 = SETTINGS_SINCE;
 
 /// Returns the disk with which a node bootstrapped a group of a host.
 type GroupDisks = Box<dyn Fn(GroupId, NodeId) -> Option<DiskId> + Send + Sync>;
@@ -168,11 +168,11 @@ impl Shared {
             None => self.peer_table.find(peer).and_then(|peer| peer.disk()),
         };
         let of_group = self.bootstrap.disk_of(group, peer);
-        let listed = self.bootstrap.listed_disk(group, peer);
+        let listed_disk = self.bootstrap.listed_disk(group, peer);
         TransferMessage::Disk {
             first,
             of_group,
-            listed,
+            listed: listed_disk,
         }
     }
 }
@@ -198,11 +198,11 @@ impl DiskQuery {
     /// Returns None if the peer is not connected, does not reply, or has recorded no disk yet.
     pub(crate) async fn ask(&self, node: NodeId, group: GroupId) -> Option<Confirmation> {
         let shared = self.0.upgrade()?;
-        let (peer, own) = (shared.peer_table.find(node)?, shared.hello.disk);
+        let (peer, own_disk) = (shared.peer_table.find(node)?, shared.hello.disk);
         let deadline = shared.limits.frame_deadline;
         drop(shared);
         let connection = peer.connection()?;
-        if peer.version.load(SeqCst) < ASK_DISK_SINCE {
+        if peer.version.load(SeqCst) < DISK_QUERY_SINCE {
             // An older release cannot be asked for its record. But it closes the connection of a
             // disk that it rejects before it reads any stream, so a reply to any question shows
             // that it has accepted this disk.
@@ -221,10 +221,10 @@ impl DiskQuery {
             return None;
         };
         Some(match first {
-            _ if listed == Some(own) => Confirmation::Admitted,
+            _ if listed == Some(own_disk) => Confirmation::Admitted,
             None => return None,
-            Some(first) if first == own => Confirmation::FirstDisk,
-            Some(_) if of_group == Some(own) => Confirmation::GroupDisk,
+            Some(first) if first == own_disk => Confirmation::FirstDisk,
+            Some(_) if of_group == Some(own_disk) => Confirmation::GroupDisk,
             Some(_) => Confirmation::OtherDisk,
         })
     }

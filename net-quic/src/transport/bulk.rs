@@ -253,11 +253,11 @@ pub(crate) async fn send(
             (before, gone) = (moved, None);
         }
         let since = *gone.get_or_insert_with(Instant::now);
-        let gone_for = since.elapsed();
-        if moved == 0 || gone_for > RESUME_TIMEOUT {
+        let disconnected_for = since.elapsed();
+        if moved == 0 || disconnected_for > RESUME_TIMEOUT {
             return sent;
         }
-        sleep((gone_for / 8).clamp(PROGRESS_INTERVAL, RESUME_PAUSE_MAX)).await;
+        sleep((disconnected_for / 8).clamp(PROGRESS_INTERVAL, RESUME_PAUSE_MAX)).await;
     }
 }
 
@@ -301,12 +301,12 @@ async fn offer(
         other => return Err(unexpected(other.as_ref())),
     };
     let sent = AtomicU64::new(offset);
-    let writing = write(shared, stream, file, &sent);
+    let write_task = write(shared, stream, file, &sent);
     let reading = progress(transfers, &mut responses, to, manifest.id, deadline);
-    match tokio::try_join!(writing, reading) {
+    match tokio::try_join!(write_task, reading) {
         Ok(((), ())) => Ok(()),
-        Err(BulkError::Refused(why)) if sent.load(Relaxed) == manifest.size => {
-            Err(BulkError::RefusedWhole(why))
+        Err(BulkError::Refused(reason)) if sent.load(Relaxed) == manifest.size => {
+            Err(BulkError::RefusedWhole(reason))
         }
         Err(error) => Err(error),
     }
@@ -319,25 +319,25 @@ async fn write(
     file: &Arc<Mutex<Outgoing>>,
     sent: &AtomicU64,
 ) -> Result<(), BulkError> {
-    let (mut due, mut at) = (Instant::now(), sent.load(Relaxed));
+    let (mut due, mut offset) = (Instant::now(), sent.load(Relaxed));
     let rate = shared.limits.snapshot_bytes_per_second.max(1) as f64;
     // Keep chunks small at low rates: after a second without progress, the leader probes whether
     // the snapshot is still needed.
-    let most = CHUNK_BYTES.min((rate / 5.0) as usize).max(1 << 10);
+    let max_chunk_bytes = CHUNK_BYTES.min((rate / 5.0) as usize).max(1 << 10);
     loop {
         let file = Arc::clone(file);
         let piece = blocking(move || {
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
-            file.read(at, most)
+            file.read(offset, max_chunk_bytes)
         })
         .await?;
         if piece.is_empty() {
             break;
         }
-        at += piece.len() as u64;
+        offset += piece.len() as u64;
         // Store before sending, because the reply to the last chunk may arrive before this task
         // continues.
-        sent.store(at, Relaxed);
+        sent.store(offset, Relaxed);
         // Do not make up for lost time, because a burst would delay all other traffic.
         due = due.max(Instant::now()) + Duration::from_secs_f64(piece.len() as f64 / rate);
         stream.write_chunk(piece.into()).await.map_err(lost)?;
@@ -371,10 +371,10 @@ pub(crate) fn admit(connection: &Connection, limits: &Limits) {
     // One more for the stream of the hellos.
     let streams = 1 + STREAMS;
     // The streams of the log and bulk classes can stall too.
-    let room = u64::from(streams + 2) * u64::from(limits.stream_receive_window);
-    let window = VarInt::from_u64(u64::from(limits.receive_window) + room);
+    let window_bytes = u64::from(streams + 2) * u64::from(limits.stream_receive_window);
+    let window = VarInt::from_u64(u64::from(limits.receive_window) + window_bytes);
     connection.set_receive_window(window.unwrap_or(VarInt::MAX));
-    connection.set_send_window(limits.send_window.saturating_add(room));
+    connection.set_send_window(limits.send_window.saturating_add(window_bytes));
     connection.set_max_concurrent_bi_streams(streams.into());
 }
 
@@ -430,16 +430,16 @@ mod tests {
         let check = |bytes: &[u8]| {
             let message = TransferMessage::decode(Bytes::copy_from_slice(bytes));
             if let Ok(message) = message {
-                let mut again = Vec::new();
-                message.encode(&mut again);
-                assert_eq!(TransferMessage::decode(again.into()), Ok(message));
+                let mut reencoded = Vec::new();
+                message.encode(&mut reencoded);
+                assert_eq!(TransferMessage::decode(reencoded.into()), Ok(message));
             }
         };
-        let kept = concat!(
+        let corpus_dir = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/src/transport/__fuzz__/snapshot_transfers"
         );
-        consensus_core::fuzz::replay(kept, check);
+        consensus_core::fuzz::replay(corpus_dir, check);
         bolero::check!(name = "snapshot_transfers").for_each(check);
     }
 }

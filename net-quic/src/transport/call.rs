@@ -45,7 +45,7 @@ pub(crate) const GROUPS_SINCE: u8 = 4;
 /// groups, even while group 0 runs. Since release 0.1.2.
 pub(crate) const WHOLE_HOST: GroupId = GroupId(u32::MAX);
 /// The wire tag of [`ClientRequest::Of`].
-const OF: u8 = 7;
+const GROUP_REQUEST_TAG: u8 = 7;
 
 /// A nested request, encoded as the rest of the enclosing one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,9 +60,9 @@ impl Field for Inner {
         let bytes = input.rest();
         // Reject deeper nesting before decoding: one frame could hold millions of levels and
         // overflow the stack.
-        if bytes.first() == Some(&OF) {
-            let what = "a group's request";
-            return Err(DecodeError::OutOfRange { what });
+        if bytes.first() == Some(&GROUP_REQUEST_TAG) {
+            let description = "a group's request";
+            return Err(DecodeError::OutOfRange { what: description });
         }
         ClientRequest::decode(bytes).map(|request| Self(Box::new(request)))
     }
@@ -251,11 +251,11 @@ mod tests {
 
     #[test]
     fn a_request_names_its_group_once() {
-        let of = |request| ClientRequest::Of {
+        let for_group = |request| ClientRequest::Of {
             group: GroupId(70_000),
             request: Inner(Box::new(request)),
         };
-        let sent = of(ClientRequest::Call {
+        let sent = for_group(ClientRequest::Call {
             id: 9,
             client: ClientId(7),
             sequence: Sequence(1),
@@ -265,9 +265,9 @@ mod tests {
         sent.encode(&mut bytes);
         assert_eq!(ClientRequest::decode(bytes.into()), Ok(sent.clone()));
         let mut bytes = Vec::new();
-        of(sent).encode(&mut bytes);
+        for_group(sent).encode(&mut bytes);
         assert!(ClientRequest::decode(bytes.into()).is_err());
-        let deep = [OF, 0].repeat(4 << 20);
+        let deep = [GROUP_REQUEST_TAG, 0].repeat(4 << 20);
         assert!(ClientRequest::decode(deep.into()).is_err());
     }
 

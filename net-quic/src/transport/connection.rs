@@ -67,9 +67,9 @@ pub(crate) async fn run(
                 // The peer may have stopped to be restored from a copy, so store its position now.
                 shared.witness.changed.notify_one();
                 match graceful_close_reason(&connection) {
-                    Some(why) => {
+                    Some(reason) => {
                         shared.stats.add(close_reason.counter, 1);
-                        tracing::info!(peer = %node, "the node closed the connection: {why}");
+                        tracing::info!(peer = %node, "the node closed the connection: {reason}");
                     }
                     None => close_reason.close(&connection, &shared.stats, node),
                 }
@@ -123,28 +123,28 @@ async fn attach(
     };
     let lost = |error: String| CloseReason::new(Counter::PeersLost, error);
     let mut streams = Vec::with_capacity(CLASSES.len());
-    for (place, class) in CLASSES.into_iter().enumerate() {
+    for (class_index, class) in CLASSES.into_iter().enumerate() {
         let open = timeout(shared.limits.handshake_deadline, connection.open_uni());
         let opened = open
             .await
             .map_err(|_| lost("the node accepts no streams".into()))?;
         let mut stream = opened.map_err(|error| lost(error.to_string()))?;
         // Prioritize control messages over log entries, and log entries over bulk data.
-        let _ = stream.set_priority(1 - place as i32);
+        let _ = stream.set_priority(1 - class_index as i32);
         let written = stream.write_all(&[class_byte(class)]).await;
         written.map_err(|error| lost(error.to_string()))?;
         streams.push(stream);
     }
     let streams =
         <[_; 3]>::try_from(streams).map_err(|_| lost("three streams were opened".into()))?;
-    let taken = peer.adopt_connection(
+    let adopted = peer.adopt_connection(
         connection,
         is_regular,
         established,
         streams,
         &shared.disk_policy(peer.node),
     );
-    let taken = taken.map_err(|close_reason| {
+    let adopted = adopted.map_err(|close_reason| {
         let counter = match close_reason {
             ConnectionRejected::StaleBoot
             | ConnectionRejected::Superseded
@@ -159,10 +159,10 @@ async fn attach(
     shared.end_outdated(connection, established);
     // Before any stream of the connection is read.
     shared.update_gate(peer);
-    for last in taken.last {
+    for last in adopted.last {
         shared.spawn(last.write());
     }
-    if let Some((before, is_same_incarnation)) = taken.before {
+    if let Some((before, is_same_incarnation)) = adopted.before {
         shared
             .stats
             .add(Counter::Duplicate, u64::from(is_same_incarnation));
@@ -176,7 +176,7 @@ async fn attach(
             before.close(CLOSED, b"replaced by a newer connection");
         });
     }
-    if taken.has_restarted {
+    if adopted.has_restarted {
         // Quiescent groups rely on this report. Send it even if the loss was already reported:
         // messages sent since then were dropped, and so were the peer's first messages after its
         // restart.
@@ -185,13 +185,13 @@ async fn attach(
     let hello = &established.hello;
     // On a shared host, a node that joined group 0 later may be an initial member of another group.
     if shared.tenancy.is_shared() || hello.admission() == Admission::None {
-        let met = &shared.peer_disks;
+        let peer_disks = &shared.peer_disks;
         // Notify even if the disk is unchanged, because a group may be waiting to learn it.
-        met.send_modify(|met| {
-            met.insert(hello.node, hello.disk);
+        peer_disks.send_modify(|peer_disks| {
+            peer_disks.insert(hello.node, hello.disk);
         });
     }
-    Ok(taken.epochs)
+    Ok(adopted.epochs)
 }
 
 const fn class_byte(class: Class) -> u8 {
@@ -209,10 +209,10 @@ async fn serve(
     is_ours: bool,
 ) -> CloseReason {
     let mut tasks: JoinSet<Result<(), CloseReason>> = JoinSet::new();
-    for (place, epoch) in epochs.into_iter().enumerate() {
+    for (class_index, epoch) in epochs.into_iter().enumerate() {
         let peer = Arc::clone(peer);
         tasks.spawn(async move {
-            peer.queues[place].drain(epoch).await;
+            peer.queues[class_index].drain(epoch).await;
             Ok(())
         });
     }
@@ -223,18 +223,18 @@ async fn serve(
     };
     let opened = Arc::new(Mutex::new([false; 3]));
     let age = end(shared, established.name.not_after, is_ours);
-    let exchanging = exchange.run(
+    let exchange_task = exchange.run(
         established.send,
         established.frames,
         shared.limits.frame_deadline,
     );
     let revoked = shared.revoked(connection);
-    tokio::pin!(age, revoked, exchanging);
+    tokio::pin!(age, revoked, exchange_task);
     loop {
         tokio::select! {
             close_reason = &mut age => return close_reason,
             close_reason = &mut revoked => return close_reason,
-            close_reason = &mut exchanging => return close_reason,
+            close_reason = &mut exchange_task => return close_reason,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
@@ -266,19 +266,19 @@ async fn serve(
 /// Waits until the connection reaches its maximum age or the peer's certificate expires. The dialer
 /// normally replaces it earlier: see `dial`.
 async fn end(shared: &Shared, not_after: SystemTime, is_ours: bool) -> CloseReason {
-    let left = not_after.duration_since(platform::wall_clock());
-    let left = left.unwrap_or_default();
-    let most = shared.limits.connection_age;
+    let remaining = not_after.duration_since(platform::wall_clock());
+    let remaining = remaining.unwrap_or_default();
+    let max_age = shared.limits.connection_age;
     // The dialer redials at a random time below the maximum age. Allow extra time for that.
-    let most = match is_ours {
-        true => most.saturating_mul(2),
-        false => most.saturating_add(most / 4),
+    let max_age = match is_ours {
+        true => max_age.saturating_mul(2),
+        false => max_age.saturating_add(max_age / 4),
     };
-    if left < most {
-        sleep(left).await;
+    if remaining < max_age {
+        sleep(remaining).await;
         return CloseReason::new(Counter::CertificateExpired, "the certificate has expired");
     }
-    sleep(most).await;
+    sleep(max_age).await;
     CloseReason::new(
         Counter::PeersLost,
         "the connection has reached its maximum age",
@@ -303,10 +303,10 @@ async fn read(
     opened: &Mutex<[bool; 3]>,
 ) -> Result<(), CloseReason> {
     let mut first = [0];
-    let begun = timeout(shared.limits.frame_deadline, stream.read_exact(&mut first)).await;
-    let begun =
-        begun.map_err(|_| CloseReason::new(Counter::FrameTimeout, "a stream without a class"))?;
-    begun.map_err(|error| CloseReason::new(Counter::PeersLost, error.to_string()))?;
+    let header_read = timeout(shared.limits.frame_deadline, stream.read_exact(&mut first)).await;
+    let header_read = header_read
+        .map_err(|_| CloseReason::new(Counter::FrameTimeout, "a stream without a class"))?;
+    header_read.map_err(|error| CloseReason::new(Counter::PeersLost, error.to_string()))?;
     let class = CLASSES
         .into_iter()
         .find(|class| class_byte(*class) == first[0]);

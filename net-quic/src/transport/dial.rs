@@ -30,7 +30,7 @@ impl Shared {
     pub(crate) fn enter(self: &Arc<Self>, node: NodeId) -> Arc<Peer> {
         let (peer, is_new) = self.peer_table.enter(node, &self.limits);
         if is_new {
-            self.spawn(keep(Arc::clone(self), Arc::clone(&peer)));
+            self.spawn(maintain_connection(Arc::clone(self), Arc::clone(&peer)));
         }
         peer
     }
@@ -51,7 +51,7 @@ const LONG_EVERY: u32 = 3;
 const RENEWAL_MIN: Duration = Duration::from_secs(1);
 
 /// Maintains a connection to `peer`. Never returns.
-pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
+pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
     let shortest = *shared.limits.backoff.start();
     let mut pause = shortest;
     let mut attempt = 0;
@@ -61,12 +61,12 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
     // open, because the peer may be unable to dial.
     let mut old: Option<Connection> = None;
     loop {
-        let replaces = old.as_ref().is_some_and(|old| old.close_reason().is_none());
-        if peer.node < shared.hello.node && !replaces {
+        let is_replacement = old.as_ref().is_some_and(|old| old.close_reason().is_none());
+        if peer.node < shared.hello.node && !is_replacement {
             wait_for_takeover(&shared, &peer).await;
         }
         let hosts = hosts(&peer).await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         // Read the expiry before the handshake, during which the certificate may be reloaded.
         let own_expiry = *shared.not_after.borrow();
         let is_long = attempt % LONG_EVERY == LONG_EVERY - 1;
@@ -88,7 +88,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, peer: Arc<Peer>) {
                     old = Some(connection);
                     continue;
                 }
-                if begun.elapsed() > *shared.limits.backoff.end() {
+                if started_at.elapsed() > *shared.limits.backoff.end() {
                     pause = shortest;
                 }
             }
@@ -147,13 +147,13 @@ async fn wait_for_takeover(shared: &Shared, peer: &Peer) {
     }
 }
 
-/// The maximum age of a connection whose earlier certificate expires after `left`. It leaves the
+/// The maximum age of a connection whose earlier certificate expires after `remaining`. It leaves the
 /// same margin for a replacement before the expiry as before the listener's age limit.
-fn age_max(age: Duration, left: Duration) -> Duration {
-    if left < RENEWAL_MIN {
+fn age_max(age: Duration, remaining: Duration) -> Duration {
+    if remaining < RENEWAL_MIN {
         return age;
     }
-    age.min(left / 5 * 4)
+    age.min(remaining / 5 * 4)
 }
 
 /// Runs a connection. Returns true when it is due for replacement, and false when it is lost.
@@ -165,19 +165,19 @@ async fn hold(
     own_expiry: SystemTime,
 ) -> bool {
     let end = own_expiry.min(established.name.not_after);
-    let left = end
+    let remaining = end
         .duration_since(platform::wall_clock())
         .unwrap_or_default();
-    let age = age_max(shared.limits.connection_age, left);
+    let age = age_max(shared.limits.connection_age, remaining);
     let replace = deadline::within(age - (age / 4).mul_f64(shared.jitter()));
-    let (lost, ended) = oneshot::channel::<()>();
-    let held = Arc::clone(shared);
+    let (lost, lost_rx) = oneshot::channel::<()>();
+    let task_shared = Arc::clone(shared);
     shared.spawn(async move {
-        connection::run(&held, connection, established, true).await;
+        connection::run(&task_shared, connection, established, true).await;
         drop(lost);
     });
     tokio::select! {
-        _ = ended => false,
+        _ = lost_rx => false,
         () = sleep_until(replace) => true,
     }
 }
@@ -192,12 +192,12 @@ async fn dial(
     let mut addresses = shared.resolve(hosts).await;
     let has_any = !addresses.is_empty();
     // A host name often resolves to both IPv4 and IPv6 addresses.
-    if shared.quinn.local_addr().is_ok_and(|own| own.is_ipv4()) {
+    if shared.quinn.local_addr().is_ok_and(|local| local.is_ipv4()) {
         addresses.retain(SocketAddr::is_ipv4);
     }
     if has_any && addresses.is_empty() {
-        let why = "it has only IPv6 addresses, and this node listens on IPv4 only";
-        return Err(CloseReason::new(Counter::HandshakeFailed, why));
+        let reason = "it has only IPv6 addresses, and this node listens on IPv4 only";
+        return Err(CloseReason::new(Counter::HandshakeFailed, reason));
     }
     addresses.sort_by_key(|address| Some(*address) != last_reached);
     let name = dns(shared.hello.cluster, peer.node);
@@ -206,11 +206,11 @@ async fn dial(
         false => shared.limits.handshake_deadline.min(ATTEMPT_TIMEOUT),
     };
     let connected = race::first(addresses, async |address| {
-        let failed = |why: String| CloseReason::new(Counter::HandshakeFailed, why);
+        let failed = |reason: String| CloseReason::new(Counter::HandshakeFailed, reason);
         let connecting = shared.quinn.connect_with(shared.dialer(), address, &name);
         let connecting = connecting.map_err(|error| failed(error.to_string()))?;
-        let late = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
-        let connected = timeout(deadline, connecting).await.map_err(late)?;
+        let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
+        let connected = timeout(deadline, connecting).await.map_err(timeout_error)?;
         connected.map_err(|error| match error {
             quinn::ConnectionError::TransportError(error) => failed(error.to_string()),
             other => CloseReason::new(Counter::PeersLost, other.to_string()),
@@ -233,11 +233,11 @@ async fn dial(
 /// Picks the failure to report, preferring any that is not just a node being down.
 fn most_informative(mut failures: Vec<CloseReason>) -> CloseReason {
     let is_noteworthy = |close_reason: &CloseReason| !is_unreachable(close_reason);
-    let at = failures.iter().position(is_noteworthy).unwrap_or(0);
+    let index = failures.iter().position(is_noteworthy).unwrap_or(0);
     if failures.is_empty() {
         return CloseReason::new(Counter::PeersLost, "its host name has no address");
     }
-    failures.swap_remove(at)
+    failures.swap_remove(index)
 }
 
 const fn is_unreachable(close_reason: &CloseReason) -> bool {

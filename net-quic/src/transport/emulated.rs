@@ -58,15 +58,15 @@ impl Emulated {
         let Some(queued) = queued else { return };
         for delay in delivery.copies.into_iter().flatten() {
             let delay = queued + delay;
-            let one = Transmit {
+            let datagram = Transmit {
                 contents,
                 segment_size: None,
                 ..transmit.clone()
             };
-            let is_behind = |wire: &Arc<DelayLine>| wire.is_busy(one.destination);
+            let is_behind = |wire: &Arc<DelayLine>| wire.is_busy(datagram.destination);
             let is_late = !delay.is_zero() || self.wire.get().is_some_and(is_behind);
-            if is_late || self.socket.try_send(&one).is_err() {
-                self.wire().put(&one, delay, delivery.overtakes);
+            if is_late || self.socket.try_send(&datagram).is_err() {
+                self.wire().put(&datagram, delay, delivery.overtakes);
             }
         }
     }
@@ -112,10 +112,10 @@ impl AsyncUdpSocket for Emulated {
     ) -> Poll<io::Result<usize>> {
         let count = ready!(self.socket.poll_recv(context, buffers, meta))?;
         if self.control.is_active() {
-            for one in &mut meta[..count] {
-                if !self.control.hears(one.addr) {
+            for datagram in &mut meta[..count] {
+                if !self.control.hears(datagram.addr) {
                     // Quinn ignores empty datagrams.
-                    one.len = 0;
+                    datagram.len = 0;
                 }
             }
         }
@@ -215,14 +215,14 @@ impl DelayLine {
         !queue.packets.is_empty() && queue.last.get(&to).is_some_and(|due| *due > Instant::now())
     }
 
-    fn put(&self, transmit: &Transmit<'_>, delay: Duration, overtakes: bool) {
+    fn put(&self, transmit: &Transmit<'_>, delay: Duration, is_reordered: bool) {
         let mut queue = self.lock();
         if queue.packets.len() >= IN_FLIGHT_MAX {
             return;
         }
         let to = transmit.destination;
         let mut due = Instant::now() + delay;
-        if !overtakes {
+        if !is_reordered {
             due = queue.last.get(&to).map_or(due, |last| due.max(*last));
             queue.last.insert(to, due);
         }
@@ -257,9 +257,9 @@ impl DelayLine {
                     .unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let left = first.due.saturating_duration_since(Instant::now());
-            if !left.is_zero() {
-                let waited = self.changed.wait_timeout(queue, left);
+            let remaining = first.due.saturating_duration_since(Instant::now());
+            if !remaining.is_zero() {
+                let waited = self.changed.wait_timeout(queue, remaining);
                 queue = waited.unwrap_or_else(PoisonError::into_inner).0;
                 continue;
             }

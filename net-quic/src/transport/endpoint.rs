@@ -158,8 +158,8 @@ impl Endpoint {
         let identity = Mutex::new(config.identity);
         let endpoint = Self { shared, identity };
         endpoint.set_members(config.members);
-        let ends = endpoint.shared.not_after.subscribe();
-        endpoint.shared.spawn(expiry::watch(ends, "this node"));
+        let expiry = endpoint.shared.not_after.subscribe();
+        endpoint.shared.spawn(expiry::watch(expiry, "this node"));
         Ok(endpoint)
     }
 
@@ -194,12 +194,15 @@ impl Endpoint {
         &self,
         members: impl IntoIterator<Item = (NodeId, A)>,
     ) {
-        let mut told = BTreeMap::<NodeId, Vec<HostAddress>>::new();
+        let mut configured = BTreeMap::<NodeId, Vec<HostAddress>>::new();
         for (node, addresses) in members {
             let reachable = addresses.into_iter().map(HostAddress::try_from);
-            told.entry(node).or_default().extend(reachable.flatten());
+            configured
+                .entry(node)
+                .or_default()
+                .extend(reachable.flatten());
         }
-        self.shared.learn(|book| book.tell(told));
+        self.shared.learn(|book| book.tell(configured));
     }
 
     /// Replaces the resolver for host names.
@@ -208,13 +211,13 @@ impl Endpoint {
     }
 
     /// Publishes leader changes to clients while the node runs.
-    pub(crate) fn follow_leader(&self, mut led: watch::Receiver<(Epoch, Option<NodeId>)>) {
+    pub(crate) fn follow_leader(&self, mut leadership: watch::Receiver<(Epoch, Option<NodeId>)>) {
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
             loop {
-                let (epoch, leader) = *led.borrow_and_update();
+                let (epoch, leader) = *leadership.borrow_and_update();
                 shared.led(epoch, leader);
-                if led.changed().await.is_err() {
+                if leadership.changed().await.is_err() {
                     return;
                 }
             }
@@ -307,7 +310,9 @@ impl Endpoint {
         disk: OwnDisk,
         mut rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     ) {
-        let current = rosters.as_mut().map(|it| it.borrow_and_update().clone());
+        let current = rosters
+            .as_mut()
+            .map(|receiver| receiver.borrow_and_update().clone());
         self.shared.set_own_disk(disk, current);
         let (shared, Some(mut rosters)) = (Arc::clone(&self.shared), rosters) else {
             return;
@@ -433,10 +438,10 @@ impl Endpoint {
         }
         let transfers = &shared.transfers_by_group;
         let mut transfers = transfers.write().unwrap_or_else(PoisonError::into_inner);
-        let ended = transfers.remove(&group);
+        let removed = transfers.remove(&group);
         drop(transfers);
-        if let Some(ended) = ended {
-            ended.stop_writing();
+        if let Some(removed) = removed {
+            removed.stop_writing();
         }
         let services = &shared.services_by_group;
         let mut services = services.write().unwrap_or_else(PoisonError::into_inner);
@@ -465,8 +470,8 @@ impl Endpoint {
     /// starts a host.
     pub(crate) fn serve_groups(&self, inspect: Inspect) {
         let service: Arc<dyn Serve> = Arc::new(Service::of_groups(inspect));
-        let place = &self.shared.service;
-        *place.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
+        let slot = &self.shared.service;
+        *slot.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
 
     /// Starts serving clients: requests go to `gateway`, and status requests get the text of
@@ -477,8 +482,8 @@ impl Endpoint {
         inspect: impl Fn() -> String + Send + Sync + 'static,
     ) {
         let service: Arc<dyn Serve> = Arc::new(Service::new(gateway, Box::new(inspect)));
-        let place = &self.shared.service;
-        *place.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
+        let slot = &self.shared.service;
+        *slot.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }
 
     /// The certificate revocation lists in use.
@@ -547,10 +552,10 @@ impl Endpoint {
         }
         // Wait for pending writes, because the next owner of the directory may write the same
         // files.
-        let keeping = &self.shared.directory_writers;
-        let kept = timeout(FILE_WRITE_TIMEOUT, keeping.acquire_many(DIRECTORY_WRITERS)).await;
-        keeping.close();
-        if kept.is_err() {
+        let writers = &self.shared.directory_writers;
+        let drained = timeout(FILE_WRITE_TIMEOUT, writers.acquire_many(DIRECTORY_WRITERS)).await;
+        writers.close();
+        if drained.is_err() {
             tracing::warn!(
                 "the node has stopped, but is still writing the file `founding`: its disk may hang"
             );

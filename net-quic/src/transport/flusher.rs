@@ -12,8 +12,8 @@ use tokio::{sync::Notify, task::yield_now};
 pub(crate) type Touched = (Arc<Peer>, [bool; 3]);
 
 /// Flushes the marked queues and clears their marks.
-pub(crate) fn flush(touched: &mut Touched) {
-    let (peer, queues) = touched;
+pub(crate) fn flush(unflushed: &mut Touched) {
+    let (peer, queues) = unflushed;
     for (queue, is_touched) in peer.queues.iter().zip(queues) {
         if std::mem::take(is_touched) {
             queue.flush();
@@ -37,10 +37,13 @@ impl Flusher {
             if queues == [false; 3] {
                 continue;
             }
-            match all.iter_mut().find(|(known, _)| known.node == peer.node) {
-                Some((_, known)) => {
-                    for (known, queue) in known.iter_mut().zip(queues) {
-                        *known |= queue;
+            match all
+                .iter_mut()
+                .find(|(existing, _)| existing.node == peer.node)
+            {
+                Some((_, existing)) => {
+                    for (existing, queue) in existing.iter_mut().zip(queues) {
+                        *existing |= queue;
                     }
                 }
                 None => all.push((Arc::clone(peer), queues)),
@@ -58,10 +61,10 @@ impl Flusher {
         loop {
             self.wake.notified().await;
             yield_now().await;
-            let touched =
+            let unflushed =
                 std::mem::take(&mut *self.touched.lock().unwrap_or_else(PoisonError::into_inner));
-            for mut touched in touched {
-                flush(&mut touched);
+            for mut unflushed in unflushed {
+                flush(&mut unflushed);
             }
         }
     }

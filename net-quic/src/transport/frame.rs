@@ -13,7 +13,7 @@ pub(crate) const PREFIX: usize = 4;
 const READ: usize = 64 << 10;
 /// A partial frame reserves up to this multiple of the bytes received, so that most frames are
 /// assembled without reallocation.
-const AHEAD: usize = 16;
+const RESERVE_FACTOR: usize = 16;
 
 /// Minimum average rate, in bytes per second, at which a frame must arrive once its base deadline
 /// has passed. A lossy intercontinental link achieves ten times this. With a fixed deadline, a
@@ -39,20 +39,20 @@ pub(crate) enum FrameError {
 /// copying.
 ///
 /// Holds at most one partial frame and one read. A length is used only after it has been checked
-/// against the limit, and even then at most [`AHEAD`] times the received bytes are allocated.
+/// against the limit, and even then at most [`RESERVE_FACTOR`] times the received bytes are allocated.
 #[derive(Debug)]
 pub(crate) struct FrameSplitter {
     arrived: Bytes,
     partial: Vec<u8>,
-    most: u32,
+    max_frame_bytes: u32,
 }
 
 impl FrameSplitter {
-    pub(crate) fn new(most: u32) -> Self {
+    pub(crate) fn new(max_bytes: u32) -> Self {
         Self {
             arrived: Bytes::new(),
             partial: Vec::new(),
-            most,
+            max_frame_bytes: max_bytes,
         }
     }
 
@@ -80,7 +80,7 @@ impl FrameSplitter {
         bytes.copy_from_slice(&prefix[..PREFIX]);
         match u32::from_le_bytes(bytes) {
             0 => Err(FrameError::Empty),
-            length if length > self.most => Err(FrameError::Oversize(length)),
+            length if length > self.max_frame_bytes => Err(FrameError::Oversize(length)),
             length => Ok(length as usize),
         }
     }
@@ -96,23 +96,23 @@ impl FrameSplitter {
                 }
                 self.reserve(PREFIX + length);
             }
-            self.keep(usize::MAX);
+            self.buffer_partial(usize::MAX);
             return Ok(None);
         }
         if self.partial.len() < PREFIX {
-            self.keep(PREFIX - self.partial.len());
+            self.buffer_partial(PREFIX - self.partial.len());
             if self.partial.len() < PREFIX {
                 return Ok(None);
             }
         }
-        let whole = PREFIX + self.length(&self.partial)?;
-        self.reserve(whole);
-        self.keep(whole - self.partial.len());
-        if self.partial.len() < whole {
+        let frame_length = PREFIX + self.length(&self.partial)?;
+        self.reserve(frame_length);
+        self.buffer_partial(frame_length - self.partial.len());
+        if self.partial.len() < frame_length {
             return Ok(None);
         }
         let mut frame = std::mem::take(&mut self.partial);
-        if frame.capacity() / 4 * 3 > whole {
+        if frame.capacity() / 4 * 3 > frame_length {
             // The frame may be retained for a long time, so release the excess capacity.
             frame.shrink_to_fit();
         }
@@ -121,17 +121,23 @@ impl FrameSplitter {
         Ok(Some(frame))
     }
 
-    fn reserve(&mut self, whole: usize) {
-        let here = self.partial.len() + self.arrived.len();
-        let (room, ahead) = (self.partial.capacity(), whole.min(AHEAD * here));
+    fn reserve(&mut self, frame_length: usize) {
+        let buffered = self.partial.len() + self.arrived.len();
+        let (capacity, target_capacity) = (
+            self.partial.capacity(),
+            frame_length.min(RESERVE_FACTOR * buffered),
+        );
         // Reserve the full size as soon as that is allowed: a later reallocation would copy more.
-        if room < here.min(whole) || (room < whole && ahead == whole) {
-            self.partial.reserve_exact(ahead - self.partial.len());
+        if capacity < buffered.min(frame_length)
+            || (capacity < frame_length && target_capacity == frame_length)
+        {
+            self.partial
+                .reserve_exact(target_capacity - self.partial.len());
         }
     }
 
-    fn keep(&mut self, most: usize) {
-        let count = most.min(self.arrived.len());
+    fn buffer_partial(&mut self, max_bytes: usize) {
+        let count = max_bytes.min(self.arrived.len());
         self.partial.extend_from_slice(&self.arrived[..count]);
         self.arrived.advance(count);
     }
@@ -147,10 +153,10 @@ pub(crate) struct Frames {
 }
 
 impl Frames {
-    pub(crate) fn new(stream: RecvStream, most: u32, deadline: Duration) -> Self {
+    pub(crate) fn new(stream: RecvStream, max_bytes: u32, deadline: Duration) -> Self {
         Self {
             stream,
-            splitter: FrameSplitter::new(most),
+            splitter: FrameSplitter::new(max_bytes),
             deadline,
             inside_since: None,
         }
@@ -168,8 +174,8 @@ impl Frames {
 
     /// Sets the maximum frame size and the base deadline per frame, which is extended as bytes
     /// arrive.
-    pub(crate) const fn expect(&mut self, most: u32, deadline: Duration) {
-        self.splitter.most = most;
+    pub(crate) const fn expect(&mut self, max_bytes: u32, deadline: Duration) {
+        self.splitter.max_frame_bytes = max_bytes;
         self.deadline = deadline;
     }
 
@@ -246,14 +252,14 @@ mod tests {
         let bytes = stream_of(&sent);
         for step in 1..=bytes.len() {
             let mut splitter = FrameSplitter::new(300);
-            let mut seen = Vec::new();
+            let mut received = Vec::new();
             for chunk in bytes.chunks(step) {
                 splitter.add(Bytes::copy_from_slice(chunk));
                 while let Some(frame) = splitter.next().expect("well formed") {
-                    seen.push(frame.to_vec());
+                    received.push(frame.to_vec());
                 }
             }
-            assert_eq!(seen, sent, "in steps of {step}");
+            assert_eq!(received, sent, "in steps of {step}");
             assert!(!splitter.is_inside());
         }
     }
@@ -271,8 +277,8 @@ mod tests {
                     match splitter.next() {
                         Ok(Some(frame)) => frames.push(frame),
                         Ok(None) => break,
-                        Err(why) => {
-                            error = Some(why.to_string());
+                        Err(cause) => {
+                            error = Some(cause.to_string());
                             return (frames, error);
                         }
                     }
@@ -284,14 +290,19 @@ mod tests {
             let Some((step, bytes)) = bytes.split_first() else {
                 return;
             };
-            let whole = cut(bytes, bytes.len().max(1));
-            assert_eq!(cut(bytes, usize::from(*step).max(1)), whole);
-            assert!(whole.0.iter().all(|frame| (1..=40).contains(&frame.len())));
-            let taken: usize = whole.0.iter().map(|frame| PREFIX + frame.len()).sum();
-            assert!(taken <= bytes.len());
+            let unsplit = cut(bytes, bytes.len().max(1));
+            assert_eq!(cut(bytes, usize::from(*step).max(1)), unsplit);
+            assert!(
+                unsplit
+                    .0
+                    .iter()
+                    .all(|frame| (1..=40).contains(&frame.len()))
+            );
+            let consumed: usize = unsplit.0.iter().map(|frame| PREFIX + frame.len()).sum();
+            assert!(consumed <= bytes.len());
         };
-        let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/frames");
-        consensus_core::fuzz::replay(kept, check);
+        let corpus_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/frames");
+        consensus_core::fuzz::replay(corpus_dir, check);
         bolero::check!(name = "frames").for_each(check);
     }
 

@@ -62,8 +62,8 @@ impl<M> Peers<M> {
 
 fn touch<'a>(all: &'a mut Vec<Touched>, shared: &Shared, to: NodeId) -> Option<&'a mut Touched> {
     // A linear search is fastest for a handful of peers.
-    if let Some(at) = all.iter().position(|(peer, _)| peer.node == to) {
-        return all.get_mut(at);
+    if let Some(index) = all.iter().position(|(peer, _)| peer.node == to) {
+        return all.get_mut(index);
     }
     all.push((shared.peer_table.find(to)?, [false; 3]));
     all.last_mut()
@@ -71,8 +71,8 @@ fn touch<'a>(all: &'a mut Vec<Touched>, shared: &Shared, to: NodeId) -> Option<&
 
 impl<M: Wire> Peers<M> {
     /// Queues a message, or drops and counts it. Returns false, and does neither, if it is larger
-    /// than `room`.
-    pub(crate) fn queue(&mut self, to: NodeId, message: &M, room: Option<usize>) -> bool {
+    /// than `size_limit`.
+    pub(crate) fn queue(&mut self, to: NodeId, message: &M, size_limit: Option<usize>) -> bool {
         let group = self.group;
         let stats = &self.shared.stats;
         let Some((peer, queues)) = touch(&mut self.touched, &self.shared, to) else {
@@ -85,12 +85,14 @@ impl<M: Wire> Peers<M> {
         }
         let class = message.class();
         announce_position(&self.shared, peer, place(class));
-        let most = peer.frame_bytes_max.load(Relaxed) as usize;
-        let pushed =
-            peer.queues[place(class)].push(room.unwrap_or(most).min(most), |out, splices| {
+        let max_bytes = peer.frame_bytes_max.load(Relaxed) as usize;
+        let pushed = peer.queues[place(class)].push(
+            size_limit.unwrap_or(max_bytes).min(max_bytes),
+            |out, splices| {
                 group.put(out);
                 message.encode_spliced(out, splices);
-            });
+            },
+        );
         match pushed {
             Pushed::Queued { bytes, dropped } => {
                 queues[place(class)] = true;
@@ -98,13 +100,13 @@ impl<M: Wire> Peers<M> {
                 stats.add(Counter::DroppedFull, dropped as u64);
             }
             Pushed::Closed => stats.add(Counter::DroppedUnreachable, 1),
-            Pushed::Oversize(length) if length <= most => return false,
+            Pushed::Oversize(length) if length <= max_bytes => return false,
             Pushed::Oversize(length) => {
-                let why = format!(
-                    "a message of {length} bytes exceeds the {most} that the node accepts: \
+                let reason = format!(
+                    "a message of {length} bytes exceeds the {max_bytes} that the node accepts: \
                      send less at a time, or raise its `frame_bytes_max`"
                 );
-                stats.refuse(Counter::DroppedOversize, to, why);
+                stats.refuse(Counter::DroppedOversize, to, reason);
             }
         }
         true

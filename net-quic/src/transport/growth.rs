@@ -21,7 +21,7 @@ use tokio::{sync::Notify, time::Instant};
 
 /// With the default limits, a member dials a peer whose connection it has lost within this time:
 /// the rest of a failed attempt, the backoff, and the delay of the higher node ID.
-const DIALED_WITHIN: Duration = Duration::from_secs(6);
+const REDIAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Why a replica that has only the initial membership does not serve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ impl Growth {
     /// Gives later members the time to connect before any group serves.
     pub(crate) fn listen(&self) {
         let mut state = self.state();
-        state.listens_until = Some(Instant::now() + DIALED_WITHIN);
+        state.listens_until = Some(Instant::now() + REDIAL_TIMEOUT);
         self.has_doubts.store(true, SeqCst);
     }
 
@@ -98,7 +98,7 @@ impl Growth {
         }
         let (is_initial, mut state) = (is_initial(), self.state());
         state.listens_until.take_if(|end| *end <= Instant::now());
-        let doubt = match is_initial {
+        let uncertainty = match is_initial {
             Some(false) => {
                 state.grown.remove(&group);
                 None
@@ -108,6 +108,6 @@ impl Growth {
         };
         let has_doubts = !state.grown.is_empty() || state.listens_until.is_some();
         self.has_doubts.store(has_doubts, SeqCst);
-        doubt
+        uncertainty
     }
 }

@@ -144,15 +144,15 @@ impl FromStr for HostAddress {
 /// Whether `name` is a valid host name. The last label must not be all digits: some resolvers would
 /// read the truncated address `10.0.1` as a different one.
 fn is_name(name: &str) -> bool {
-    let whole = name.strip_suffix('.').unwrap_or(name);
+    let without_root = name.strip_suffix('.').unwrap_or(name);
     let is_label = |label: &str| {
         let mut bytes = label.bytes();
         (1..=LABEL_BYTES_MAX).contains(&label.len())
             && bytes.all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     };
-    let last = whole.rsplit('.').next().unwrap_or_default();
-    whole.len() <= NAME_BYTES_MAX
-        && whole.split('.').all(is_label)
+    let last = without_root.rsplit('.').next().unwrap_or_default();
+    without_root.len() <= NAME_BYTES_MAX
+        && without_root.split('.').all(is_label)
         && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn unusable_address_is_rejected_by_name() {
-        for (text, says) in [
+        for (text, expected) in [
             ("0.0.0.0:7000", "to listen at"),
             ("[::]:7000", "to listen at"),
             ("[::ffff:0.0.0.0]:7000", "to listen at"),
@@ -212,7 +212,7 @@ mod tests {
             ("", "no port"),
         ] {
             let error = text.parse::<HostAddress>().unwrap_err().to_string();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 

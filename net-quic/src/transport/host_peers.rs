@@ -16,12 +16,12 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Large messages are held back while a queue is more than this many eighths full.
-const CROWDED: usize = 4;
+const CONGESTED_EIGHTHS: usize = 4;
 /// Up to this fill level, a group that has sent nothing for [`OVERDUE`] may add one message.
 const CROWDED_FOR_ALL: usize = 6;
 const OVERDUE: Duration = Duration::from_millis(200);
 /// Messages up to this size, such as acknowledgements, are queued at any fill level.
-const SHORT: usize = 1 << 10;
+const SMALL_MESSAGE_BYTES: usize = 1 << 10;
 /// The most messages that a group holds per queue before the oldest is dropped. It exceeds a
 /// leader's in-flight limit.
 const HELD_MAX: usize = 1024;
@@ -31,13 +31,13 @@ pub(crate) struct HostPeers<M> {
     peers: Peers<M>,
     /// Usually empty. Each entry has at least one message, and there is at most one entry per
     /// queue.
-    held: Vec<Held<M>>,
+    backlogs: Vec<Backlog<M>>,
 }
 
 /// Messages that wait for space in one queue, in order.
-struct Held<M> {
+struct Backlog<M> {
     peer: Arc<Peer>,
-    place: usize,
+    class_index: usize,
     /// The epoch of the queue's stream. Held messages are dropped with that stream, like queued
     /// ones.
     epoch: u64,
@@ -46,9 +46,9 @@ struct Held<M> {
     since: Instant,
 }
 
-impl<M> Held<M> {
+impl<M> Backlog<M> {
     fn is_lost(&self) -> bool {
-        self.peer.queues[self.place].epoch() != self.epoch
+        self.peer.queues[self.class_index].epoch() != self.epoch
     }
 }
 
@@ -56,14 +56,17 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
     pub(crate) fn new(peers: Peers<M>) -> Self {
         peers.shared().flush_together();
         let held = Vec::new();
-        Self { peers, held }
+        Self {
+            peers,
+            backlogs: held,
+        }
     }
 
     /// Moves held messages into their queues while these have space.
     fn release(&mut self) {
         let peers = &mut self.peers;
-        self.held.retain_mut(|held| {
-            let queue = &held.peer.queues[held.place];
+        self.backlogs.retain_mut(|held| {
+            let queue = &held.peer.queues[held.class_index];
             if held.is_lost() {
                 let lost = held.messages.len() as u64;
                 peers.shared().stats.add(Counter::DroppedUnreachable, lost);
@@ -73,11 +76,11 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
             // take it first.
             let mut eighths = match held.since.elapsed() >= OVERDUE {
                 true => CROWDED_FOR_ALL,
-                false => CROWDED,
+                false => CONGESTED_EIGHTHS,
             };
             while let Some(message) = held.messages.pop_front_if(|_| !queue.is_above(eighths)) {
                 peers.send(held.peer.node, message);
-                (held.since, eighths) = (Instant::now(), CROWDED);
+                (held.since, eighths) = (Instant::now(), CONGESTED_EIGHTHS);
             }
             !held.messages.is_empty()
         });
@@ -86,14 +89,15 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
 
 impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        if self.held.iter().any(Held::is_lost) {
+        if self.backlogs.iter().any(Backlog::is_lost) {
             // Discard messages of the lost connection first, so that this one is not dropped with
             // them.
             self.release();
         }
-        let place = place(message.class());
-        let is_before = |held: &&mut Held<M>| held.peer.node == to && held.place == place;
-        if let Some(held) = self.held.iter_mut().find(is_before) {
+        let class_index = place(message.class());
+        let is_before =
+            |held: &&mut Backlog<M>| held.peer.node == to && held.class_index == class_index;
+        if let Some(held) = self.backlogs.iter_mut().find(is_before) {
             if held.messages.len() == HELD_MAX {
                 held.messages.pop_front();
                 self.peers.shared().stats.add(Counter::DroppedFull, 1);
@@ -103,12 +107,14 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
         let Some(peer) = self.peers.peer(to) else {
             return self.peers.send(to, message);
         };
-        let room = peer.queues[place].is_above(CROWDED).then_some(SHORT);
-        if !self.peers.queue(to, &message, room) {
-            self.held.push(Held {
-                epoch: peer.queues[place].epoch(),
+        let size_limit = peer.queues[class_index]
+            .is_above(CONGESTED_EIGHTHS)
+            .then_some(SMALL_MESSAGE_BYTES);
+        if !self.peers.queue(to, &message, size_limit) {
+            self.backlogs.push(Backlog {
+                epoch: peer.queues[class_index].epoch(),
                 peer,
-                place,
+                class_index,
                 messages: [message].into(),
                 since: Instant::now(),
             });
@@ -141,7 +147,7 @@ mod tests {
     use tokio::sync::watch;
 
     const TWO: NodeId = NodeId(2);
-    const LONG: usize = 64 << 10;
+    const LARGE_MESSAGE_BYTES: usize = 64 << 10;
 
     #[derive(Debug, PartialEq)]
     enum Message {
@@ -184,8 +190,8 @@ mod tests {
         async fn new() -> Self {
             let authority = ClusterCa::generate(CLUSTER).unwrap();
             let limits = Limits {
-                queue_bytes: 16 * LONG,
-                stream_receive_window: LONG as u32,
+                queue_bytes: 16 * LARGE_MESSAGE_BYTES,
+                stream_receive_window: LARGE_MESSAGE_BYTES as u32,
                 ..Limits::default()
             };
             let nodes = [1, 2].map(|node| endpoint(&authority, node, limits.clone()));
@@ -217,7 +223,12 @@ mod tests {
         let mut link = Link::new().await;
         for (peers, _) in &mut link.groups {
             // The small messages in between must not overtake.
-            (0..16).for_each(|number| peers.send(TWO, message(number, LONG >> (number % 2 * 8))));
+            (0..16).for_each(|number| {
+                peers.send(
+                    TWO,
+                    message(number, LARGE_MESSAGE_BYTES >> (number % 2 * 8)),
+                )
+            });
             peers.flush();
         }
         link.reads.send_replace(true);
@@ -234,11 +245,17 @@ mod tests {
     async fn queue_is_bounded_and_does_not_delay_short_messages_of_another_group() {
         let mut link = Link::new().await;
         let sent = 2 * HELD_MAX as u64;
-        (0..sent).for_each(|number| link.groups[0].0.send(TWO, message(number, 2 * SHORT)));
+        (0..sent).for_each(|number| {
+            link.groups[0]
+                .0
+                .send(TWO, message(number, 2 * SMALL_MESSAGE_BYTES))
+        });
         let queued = link.count(Counter::SentLog);
         let dropped = link.count(Counter::DroppedFull);
         assert_eq!(sent - queued - dropped, HELD_MAX as u64);
-        link.groups[1].0.send(TWO, message(0, SHORT / 2));
+        link.groups[1]
+            .0
+            .send(TWO, message(0, SMALL_MESSAGE_BYTES / 2));
         assert_eq!(link.count(Counter::SentLog), queued + 1);
     }
 
@@ -246,8 +263,16 @@ mod tests {
     async fn a_quiet_group_gets_its_turn_in_a_queue_that_busy_ones_keep_crowded() {
         let mut link = Link::new().await;
         tokio::time::pause();
-        (0..20).for_each(|number| link.groups[0].0.send(TWO, message(number, LONG)));
-        (0..2).for_each(|number| link.groups[1].0.send(TWO, message(number, LONG)));
+        (0..20).for_each(|number| {
+            link.groups[0]
+                .0
+                .send(TWO, message(number, LARGE_MESSAGE_BYTES))
+        });
+        (0..2).for_each(|number| {
+            link.groups[1]
+                .0
+                .send(TWO, message(number, LARGE_MESSAGE_BYTES))
+        });
         let queued = link.count(Counter::SentLog);
         link.groups[1].0.release();
         assert_eq!(link.count(Counter::SentLog), queued);
@@ -260,7 +285,11 @@ mod tests {
     #[tokio::test]
     async fn queued_messages_are_lost_with_the_connection() {
         let mut link = Link::new().await;
-        (0..20).for_each(|number| link.groups[0].0.send(TWO, message(number, LONG)));
+        (0..20).for_each(|number| {
+            link.groups[0]
+                .0
+                .send(TWO, message(number, LARGE_MESSAGE_BYTES))
+        });
         let queued = link.count(Counter::SentLog);
         let peer = link.groups[0].0.peers.peer(TWO).unwrap();
         peer.connection().unwrap().close(0_u32.into(), b"");
@@ -268,10 +297,10 @@ mod tests {
             link.count(Counter::PeersConnected) > 1
         })
         .await;
-        link.groups[0].0.send(TWO, message(20, LONG));
+        link.groups[0].0.send(TWO, message(20, LARGE_MESSAGE_BYTES));
         link.groups[0].0.flush();
         assert_eq!(link.count(Counter::SentLog), queued + 1);
         assert_eq!(link.count(Counter::DroppedUnreachable), 20 - queued);
-        assert!(queued < 20 && link.groups[0].0.held.is_empty());
+        assert!(queued < 20 && link.groups[0].0.backlogs.is_empty());
     }
 }

@@ -64,7 +64,7 @@ struct Rules {
     nodes: SortedMap<SocketAddr, NodeId>,
     all: Quality,
     clients: Quality,
-    each: SortedMap<NodeId, Quality>,
+    per_node: SortedMap<NodeId, Quality>,
     cut_out: SortedSet<NodeId>,
     cut_in: SortedSet<NodeId>,
     is_deaf: bool,
@@ -108,7 +108,7 @@ impl LinkControl {
             nodes: SortedMap::new(),
             all: Quality::default(),
             clients: Quality::default(),
-            each: SortedMap::new(),
+            per_node: SortedMap::new(),
             cut_out: SortedSet::new(),
             cut_in: SortedSet::new(),
             is_deaf: false,
@@ -253,13 +253,13 @@ impl Rules {
             || !self.cut_in.is_empty()
             || self.clients != perfect
             || self.all != perfect
-            || self.each.values().any(|quality| *quality != perfect)
+            || self.per_node.values().any(|quality| *quality != perfect)
     }
 
     /// The quality of the link to a node, or to a client if `node` is `None`.
     fn quality(&self, node: Option<&NodeId>) -> Quality {
         node.map_or(self.clients, |node| {
-            *self.each.get(node).unwrap_or(&self.all)
+            *self.per_node.get(node).unwrap_or(&self.all)
         })
     }
 
@@ -277,20 +277,26 @@ impl Rules {
         }
         // Always draw the same number of values, so that changing one rate does not affect the
         // other decisions.
-        let [loss, doubled, overtakes, place, again]: [f64; 5] = self.rng.random();
+        let [
+            loss,
+            duplication_draw,
+            reorder_draw,
+            jitter_draw,
+            duplicate_draw,
+        ]: [f64; 5] = self.rng.random();
         if loss < quality.loss {
             return LOST;
         }
-        let delay = |place: f64| {
-            let spread = quality.jitter.mul_f64(2.0 * place);
+        let delay = |jitter_draw: f64| {
+            let spread = quality.jitter.mul_f64(2.0 * jitter_draw);
             (quality.delay + spread).saturating_sub(quality.jitter)
         };
         PacketDelivery {
             copies: [
-                Some(delay(place)),
-                (doubled < quality.duplication).then(|| delay(again)),
+                Some(delay(jitter_draw)),
+                (duplication_draw < quality.duplication).then(|| delay(duplicate_draw)),
             ],
-            overtakes: overtakes < quality.reordering,
+            overtakes: reorder_draw < quality.reordering,
         }
     }
 
@@ -314,18 +320,18 @@ impl Rules {
             ["heal"] => self.heal(),
             ["clear"] => {
                 self.heal();
-                self.each.clear();
+                self.per_node.clear();
                 (self.all, self.clients, self.mtu) = Default::default();
             }
             ["mtu", bytes] => self.mtu = Some(parse_mtu(bytes)?),
-            [what, value] => self.set(&LinkSelector::All, what, value)?,
-            [what, whom, value] => {
-                let whom = match whom {
+            [property, value] => self.set(&LinkSelector::All, property, value)?,
+            [property, selector, value] => {
+                let selector = match selector {
                     "all" => LinkSelector::All,
                     "clients" => LinkSelector::Clients,
                     node => LinkSelector::Node(parse_node(node)?),
                 };
-                self.set(&whom, what, value)?;
+                self.set(&selector, property, value)?;
             }
             _ => return Err(UNKNOWN.into()),
         }
@@ -338,9 +344,9 @@ impl Rules {
         (self.is_mute, self.is_deaf) = (false, false);
     }
 
-    fn set(&mut self, whom: &LinkSelector, what: &str, value: &str) -> Result<(), String> {
+    fn set(&mut self, selector: &LinkSelector, property: &str, value: &str) -> Result<(), String> {
         // Parse the value before changing anything.
-        let change: Box<dyn Fn(&mut Quality)> = match what {
+        let change: Box<dyn Fn(&mut Quality)> = match property {
             "delay" => {
                 let (delay, jitter) = match value.split_once('±').or(value.split_once("+-")) {
                     Some((delay, jitter)) => (parse_time(delay)?, Some(parse_time(jitter)?)),
@@ -361,21 +367,21 @@ impl Rules {
             }
             "loss" | "dup" | "reorder" => {
                 let share = parse_share(value)?;
-                let place: fn(&mut Quality) -> &mut f64 = match what {
+                let field: fn(&mut Quality) -> &mut f64 = match property {
                     "loss" => |quality| &mut quality.loss,
                     "dup" => |quality| &mut quality.duplication,
                     _ => |quality| &mut quality.reordering,
                 };
-                Box::new(move |quality| *place(quality) = share)
+                Box::new(move |quality| *field(quality) = share)
             }
             _ => return Err(UNKNOWN.into()),
         };
-        match whom {
+        match selector {
             LinkSelector::Clients => change(&mut self.clients),
-            LinkSelector::Node(node) => change(self.each.entry(*node).or_insert(self.all)),
+            LinkSelector::Node(node) => change(self.per_node.entry(*node).or_insert(self.all)),
             LinkSelector::All => {
                 change(&mut self.all);
-                self.each.values_mut().for_each(change);
+                self.per_node.values_mut().for_each(change);
             }
         }
         Ok(())
@@ -391,9 +397,9 @@ fn parse_node(text: &str) -> Result<NodeId, String> {
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
-    const LONGEST: Duration = Duration::from_secs(600);
+    const MAX_DELAY: Duration = Duration::from_secs(600);
     let time = consensus_core::quantity::duration(text).ok();
-    let time = time.filter(|time| *time <= LONGEST);
+    let time = time.filter(|time| *time <= MAX_DELAY);
     time.ok_or_else(|| {
         format!("`{text}` is not a duration up to 600s, such as 20ms, 150us or 1.5s")
     })
@@ -429,8 +435,8 @@ fn parse_bandwidth(text: &str) -> Result<f64, String> {
 }
 
 fn parse_share(text: &str) -> Result<f64, String> {
-    let wrong = || format!("`{text}` is not a percentage from 0% to 100%");
-    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| wrong())?;
+    let invalid = || format!("`{text}` is not a percentage from 0% to 100%");
+    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| invalid())?;
     let share = if text.ends_with('%') {
         number / 100.0
     } else {
@@ -439,7 +445,7 @@ fn parse_share(text: &str) -> Result<f64, String> {
     if (0.0..=1.0).contains(&share) {
         Ok(share)
     } else {
-        Err(wrong())
+        Err(invalid())
     }
 }
 
@@ -545,8 +551,8 @@ mod tests {
         let (link, node, _) = links();
         link.command("mtu 1500").unwrap();
         assert!(link.is_active());
-        let waits = [1472, 1473].map(|bytes| link.enqueue(node, bytes, Instant::now()));
-        assert_eq!(waits, [Some(Duration::ZERO), None]);
+        let delays = [1472, 1473].map(|bytes| link.enqueue(node, bytes, Instant::now()));
+        assert_eq!(delays, [Some(Duration::ZERO), None]);
     }
 
     #[test]
@@ -554,10 +560,10 @@ mod tests {
         let (link, node, client) = links();
         link.command("bandwidth 12Mbit").unwrap();
         let (now, ms) = (Instant::now(), Duration::from_millis);
-        let waits: Vec<_> = (0..100)
+        let delays: Vec<_> = (0..100)
             .filter_map(|_| link.enqueue(node, 1472, now))
             .collect();
-        assert_eq!(waits, (1..=51).map(ms).collect::<Vec<_>>());
+        assert_eq!(delays, (1..=51).map(ms).collect::<Vec<_>>());
         assert_eq!(link.enqueue(client, 1472, now), Some(Duration::ZERO));
         assert_eq!(link.enqueue(node, 1472, now + ms(41)), Some(ms(11)));
         assert_eq!(link.enqueue(node, 1472, now + ms(900)), Some(ms(1)));

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 pub(crate) struct OpenCalls(BTreeMap<GroupId, usize>);
 
 impl OpenCalls {
-    /// Whether `group` may start another call, given `left` free slots in total. A group may do so
+    /// Whether `group` may start another call, given `remaining` free slots in total. A group may do so
     /// only while it holds fewer slots than are free, so unresponsive groups leave slots to the
     /// others.
-    pub(crate) fn has_room(&self, group: Option<GroupId>, left: usize) -> bool {
+    pub(crate) fn has_room(&self, group: Option<GroupId>, remaining: usize) -> bool {
         let open = group.and_then(|group| self.0.get(&group));
-        open.is_none_or(|open| *open < left)
+        open.is_none_or(|open| *open < remaining)
     }
 
     pub(crate) fn begin(&mut self, group: Option<GroupId>) {

@@ -58,7 +58,7 @@ pub(crate) struct Peer {
     pub(crate) frame_bytes_max: AtomicU32,
     /// The peer's current [incarnation](incarnation_of). Frames of earlier ones are dropped, even
     /// from streams that are still open.
-    run: AtomicU64,
+    incarnation: AtomicU64,
     state: Mutex<ConnectedPeer>,
     /// Whether group 0 of a shared host takes this peer's messages.
     pub(crate) gate: Gate,
@@ -84,7 +84,7 @@ pub(crate) enum AcceptedDisks {
 #[derive(Debug, Default)]
 struct ConnectedPeer {
     /// The peer's addresses. `None` if it is not a member.
-    place: Option<PeerLocation>,
+    location: Option<PeerLocation>,
     /// The first disk of the peer, if known.
     first_disk: Option<DiskId>,
     /// The claim in the last hello that was accepted.
@@ -111,7 +111,7 @@ impl ConnectedPeer {
     ) -> Result<(), Rejection> {
         let rosters = policy.admissions.rosters();
         let rosters = rosters.as_deref();
-        let admits = |claim, previous| {
+        let check_admission = |claim, previous| {
             admit(
                 rosters,
                 node,
@@ -119,20 +119,23 @@ impl ConnectedPeer {
                 PeerHistory::new(policy.bootstrap_disk, previous),
             )
         };
-        let other = self.claim.as_ref().filter(|it| it.disk != claim.disk);
+        let other = self
+            .claim
+            .as_ref()
+            .filter(|earlier| earlier.disk != claim.disk);
         // If two machines are both admitted, the connected one stays. Otherwise they would displace
         // each other forever.
-        let displaces = match policy.accepted {
+        let displaces_previous = match policy.accepted {
             AcceptedDisks::Any => return admit(rosters, node, claim, PeerHistory::default()),
             AcceptedDisks::OfMember => {
-                admits(claim, self.claim.as_ref())?;
-                other.is_none_or(|other| admits(other, Some(claim)).is_err())
+                check_admission(claim, self.claim.as_ref())?;
+                other.is_none_or(|other| check_admission(other, Some(claim)).is_err())
             }
             AcceptedDisks::OfGroups => {
                 other.is_none_or(|other| self.is_known(claim.disk) > self.is_known(other.disk))
             }
         };
-        (displaces || is_free)
+        (displaces_previous || is_free)
             .then_some(())
             .ok_or(Rejection::OtherDisk)
     }
@@ -141,15 +144,17 @@ impl ConnectedPeer {
     /// the current connection.
     fn forget(&mut self) -> Option<Connection> {
         (self.claim, self.boot) = (None, Boot(0));
-        self.current.as_ref().map(|it| it.connection.clone())
+        self.current
+            .as_ref()
+            .map(|current| current.connection.clone())
     }
 
     /// Ranks a disk of this node: first by whether a group lists it, then by whether it is the
     /// node's first disk.
     fn is_known(&self, disk: DiskId) -> (bool, bool) {
-        let place = self.place.as_ref();
-        let is_named = place.is_some_and(|place| place.devices.contains(&device(disk)));
-        (is_named, self.first_disk == Some(disk))
+        let location = self.location.as_ref();
+        let is_listed = location.is_some_and(|location| location.devices.contains(&device(disk)));
+        (is_listed, self.first_disk == Some(disk))
     }
 }
 
@@ -218,7 +223,7 @@ impl Peer {
             announced: Default::default(),
             version: AtomicU8::new(0),
             frame_bytes_max: AtomicU32::new(0),
-            run: AtomicU64::new(0),
+            incarnation: AtomicU64::new(0),
             state: Mutex::default(),
             gate: Gate::default(),
             changed: Notify::new(),
@@ -233,19 +238,19 @@ impl Peer {
     /// The peer's known addresses.
     pub(crate) fn hosts(&self) -> Vec<HostAddress> {
         let state = self.state();
-        let place = state.place.as_ref();
-        place.map_or_else(Vec::new, |place| place.addresses.clone())
+        let location = state.location.as_ref();
+        location.map_or_else(Vec::new, |location| location.addresses.clone())
     }
 
     pub(crate) fn is_member(&self) -> bool {
-        self.state().place.is_some()
+        self.state().location.is_some()
     }
 
     /// Sets the peer's addresses.
-    pub(crate) fn place(&self, place: PeerLocation) {
+    pub(crate) fn place(&self, location: PeerLocation) {
         let mut state = self.state();
-        if state.place.as_ref() != Some(&place) {
-            state.place = Some(place);
+        if state.location.as_ref() != Some(&location) {
+            state.location = Some(location);
             drop(state);
             self.changed.notify_waiters();
         }
@@ -254,12 +259,12 @@ impl Peer {
     /// Marks the peer as no longer a member. Returns the connection that the caller must close.
     pub(crate) fn remove(&self) -> Option<Connection> {
         let mut state = self.state();
-        state.place = None;
-        self.run.store(0, Relaxed);
-        let ended = state.forget();
+        state.location = None;
+        self.incarnation.store(0, Relaxed);
+        let closed_connection = state.forget();
         drop(state);
         self.changed.notify_waiters();
-        ended
+        closed_connection
     }
 
     /// Checks the last claim against changed rosters. If it is now rejected, returns the connection
@@ -268,15 +273,15 @@ impl Peer {
         let mut state = self.state();
         let checked = state.check_disk((self.node, state.claim.as_ref()?), policy, true);
         checked.err()?;
-        self.run.store(0, Relaxed);
+        self.incarnation.store(0, Relaxed);
         state.forget()
     }
 
     /// Lets `disk` connect with any boot number. Returns the connection that the caller must close.
     pub(crate) fn forget_boot(&self, disk: DiskId) -> Option<Connection> {
         let mut state = self.state();
-        state.disk().filter(|known| *known == disk)?;
-        self.run.store(0, Relaxed);
+        state.disk().filter(|known_disk| *known_disk == disk)?;
+        self.incarnation.store(0, Relaxed);
         state.boot = Boot(0);
         state.current.take().map(|current| current.connection)
     }
@@ -295,7 +300,9 @@ impl Peer {
 
     /// Whether the peer's first disk is known and differs from `disk`.
     pub(crate) fn has_other_first_disk(&self, disk: DiskId) -> bool {
-        self.state().first_disk.is_some_and(|named| named != disk)
+        self.state()
+            .first_disk
+            .is_some_and(|first_disk| first_disk != disk)
     }
 
     /// The disk with which the peer was last connected.
@@ -312,9 +319,9 @@ impl Peer {
         self.state().current.is_some()
     }
 
-    /// Whether frames from the incarnation `run` are still accepted.
-    pub(crate) fn is_current(&self, run: u64) -> bool {
-        self.run.load(Relaxed) == run
+    /// Whether frames from the incarnation `incarnation` are still accepted.
+    pub(crate) fn is_current(&self, incarnation: u64) -> bool {
+        self.incarnation.load(Relaxed) == incarnation
     }
 
     /// Makes `connection` the current one if the peer is admitted and the connection wins against
@@ -335,8 +342,8 @@ impl Peer {
         let mut state = self.state();
         let claim = hello.claim();
         let mut current = state.current.iter();
-        let is_free = current.all(|current| current.connection.close_reason().is_some());
-        let checked = state.check_disk((self.node, &claim), policy, is_free);
+        let is_disconnected = current.all(|current| current.connection.close_reason().is_some());
+        let checked = state.check_disk((self.node, &claim), policy, is_disconnected);
         checked.map_err(|rejection| match rejection {
             Rejection::NotReadmitted if !hello.says_joined() => ConnectionRejected::UnknownJoined,
             rejection => ConnectionRejected::Rejected(rejection),
@@ -346,7 +353,7 @@ impl Peer {
         if is_same_disk && hello.boot < state.boot {
             // While the later incarnation is connected, this may be a delayed handshake of its
             // predecessor, so it is not reported as an old copy.
-            return Err(match is_free {
+            return Err(match is_disconnected {
                 false => ConnectionRejected::StaleBoot,
                 true => ConnectionRejected::OldCopy {
                     boot: hello.boot,
@@ -369,28 +376,28 @@ impl Peer {
             state.first_disk.get_or_insert(hello.disk);
         }
         // From here on, frames that an earlier incarnation still has in flight are dropped.
-        self.run.store(incarnation_of(hello), Relaxed);
+        self.incarnation.store(incarnation_of(hello), Relaxed);
         self.version.store(established.version, Relaxed);
         self.frame_bytes_max.store(hello.frame_bytes_max, Relaxed);
-        let now = CurrentConnection {
+        let adopted = CurrentConnection {
             connection: connection.clone(),
             boot: hello.boot,
             is_regular,
         };
-        let before = state.current.replace(now);
-        let before = before.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
-        let is_same_incarnation = before
+        let previous = state.current.replace(adopted);
+        let previous = previous.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
+        let is_same_incarnation = previous
             .as_ref()
             .map(|(_, is_same_incarnation)| *is_same_incarnation);
         let has_restarted = is_same_incarnation
             .map_or(was_another_incarnation, |is_same_incarnation| {
                 !is_same_incarnation
             });
-        let (mut epochs, mut last) = ([0; 3], Vec::new());
+        let (mut epochs, mut unfinished_frames) = ([0; 3], Vec::new());
         for ((queue, stream), epoch) in self.queues.iter().zip(streams).zip(&mut epochs) {
             let (attached, unfinished) = queue.replace(stream);
             *epoch = attached;
-            last.extend(unfinished);
+            unfinished_frames.extend(unfinished);
         }
         self.announced
             .iter()
@@ -399,8 +406,8 @@ impl Peer {
         self.changed.notify_waiters();
         Ok(Replaced {
             epochs,
-            last,
-            before,
+            last: unfinished_frames,
+            before: previous,
             has_restarted,
         })
     }
@@ -414,11 +421,11 @@ impl Peer {
             queue.detach(epoch);
         }
         let id = connection.stable_id();
-        let counted = state
+        let current_id = state
             .current
             .as_ref()
             .map(|current| current.connection.stable_id());
-        if counted != Some(id) {
+        if current_id != Some(id) {
             return false;
         }
         state.current = None;

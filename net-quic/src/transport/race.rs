@@ -8,25 +8,25 @@ use tokio::time::sleep;
 /// How long an attempt runs before the next one starts in parallel.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Tries `ways` in order, starting the next when an attempt fails or its head start elapses.
+/// Tries `candidates` in order, starting the next when an attempt fails or its head start elapses.
 ///
 /// # Errors
 /// The errors of all attempts, if none succeeds.
 pub(crate) async fn first<W, T, E, F: Future<Output = Result<T, E>>>(
-    ways: Vec<W>,
+    candidates: Vec<W>,
     attempt: impl Fn(W) -> F,
 ) -> Result<T, Vec<E>> {
-    let mut left = ways.into_iter();
+    let mut remaining = candidates.into_iter();
     let (mut in_flight, mut failed) = (FuturesUnordered::new(), Vec::new());
     loop {
-        in_flight.extend(left.next().map(&attempt));
+        in_flight.extend(remaining.next().map(&attempt));
         tokio::select! {
             biased;
             Some(ended) = in_flight.next() => match ended {
                 Ok(won) => return Ok(won),
                 Err(error) => failed.push(error),
             },
-            () = sleep(HEAD_START), if left.len() > 0 => {}
+            () = sleep(HEAD_START), if remaining.len() > 0 => {}
             else => return Err(failed),
         }
     }
@@ -39,22 +39,22 @@ mod tests {
 
     #[tokio::test]
     async fn first_response_wins_and_a_silent_address_delays_no_other() {
-        let tried = RefCell::new(Vec::new());
-        let won = first(vec![1, 2, 3, 4], async |way| {
-            tried.borrow_mut().push(way);
-            match way {
+        let attempted = RefCell::new(Vec::new());
+        let won = first(vec![1, 2, 3, 4], async |candidate| {
+            attempted.borrow_mut().push(candidate);
+            match candidate {
                 1 => pending().await,
                 2 => Err("refused"),
-                way => Ok(way),
+                candidate => Ok(candidate),
             }
         });
         assert_eq!(won.await, Ok(3));
-        assert_eq!(*tried.borrow(), [1, 2, 3]);
+        assert_eq!(*attempted.borrow(), [1, 2, 3]);
     }
 
     #[tokio::test]
     async fn every_error_is_reported_if_all_attempts_fail() {
-        let failed = first(vec![1, 2], async |way| Err::<(), _>(way));
+        let failed = first(vec![1, 2], async |candidate| Err::<(), _>(candidate));
         assert_eq!(failed.await, Err(vec![1, 2]));
         let failed = first(Vec::<()>::new(), async |_| Err::<(), _>(()));
         assert_eq!(failed.await, Err(vec![]));

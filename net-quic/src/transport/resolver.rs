@@ -16,12 +16,12 @@ use tokio::{
 
 /// Maximum wait for a lookup. A name server that is down must not keep a node from using the
 /// addresses it has.
-const LOOK_UP: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum wait for a lookup if some address is already known.
-const LOOK_UP_AGAIN: Duration = Duration::from_millis(100);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum wait for a client that knows no address yet. The system resolver retries a lost query
 /// after 5 s.
-const FIRST_LOOK_UP: Duration = Duration::from_secs(10);
+const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The future result of a lookup.
 pub type LookUp<'a> = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'a>>;
@@ -39,8 +39,8 @@ pub struct SystemResolver;
 impl Resolver for SystemResolver {
     fn resolve<'a>(&'a self, name: &'a str, port: u16) -> LookUp<'a> {
         #[cfg(feature = "simulation")]
-        if let Some(found) = crate::simulation::resolve(name, port) {
-            return Box::pin(std::future::ready(found));
+        if let Some(resolved) = crate::simulation::resolve(name, port) {
+            return Box::pin(std::future::ready(resolved));
         }
         Box::pin(async move { Ok(tokio::net::lookup_host((name, port)).await?.collect()) })
     }
@@ -66,7 +66,7 @@ struct Name {
 impl Name {
     /// The lookup in flight, if any. Ignores the closed channel that a panicked resolver leaves
     /// behind.
-    fn look_up(&self) -> Option<&watch::Receiver<()>> {
+    fn lookup_in_flight(&self) -> Option<&watch::Receiver<()>> {
         let in_flight = self.in_flight.as_ref();
         in_flight.filter(|in_flight| in_flight.has_changed().is_ok())
     }
@@ -89,8 +89,8 @@ impl Default for HostNames {
 
 impl HostNames {
     pub(crate) fn set_resolver(&self, resolver: Arc<dyn Resolver>) {
-        let place = &self.resolver;
-        *place.write().unwrap_or_else(PoisonError::into_inner) = resolver;
+        let slot = &self.resolver;
+        *slot.write().unwrap_or_else(PoisonError::into_inner) = resolver;
     }
 
     fn names(&self) -> MutexGuard<'_, SortedMap<HostAddress, Name>> {
@@ -118,12 +118,12 @@ impl HostNames {
         let look_ups: Vec<_> = hosts
             .iter()
             .filter(|host| host.name().is_some())
-            .map(|host| self.look_up(host))
+            .map(|host| self.start_lookup(host))
             .collect();
         if !look_ups.is_empty() {
             let wait = match self.known(hosts).is_empty() {
-                true => LOOK_UP,
-                false => LOOK_UP_AGAIN,
+                true => LOOKUP_TIMEOUT,
+                false => REFRESH_TIMEOUT,
             };
             let all = async {
                 for mut in_flight in look_ups {
@@ -144,15 +144,15 @@ impl HostNames {
         self: &Arc<Self>,
         hosts: &[HostAddress],
     ) -> Result<Vec<SocketAddr>, String> {
-        let until = Instant::now() + FIRST_LOOK_UP;
+        let until = Instant::now() + FIRST_LOOKUP_TIMEOUT;
         loop {
-            let found = self.resolve(hosts).await;
-            if !found.is_empty() {
-                return Ok(found);
+            let resolved = self.resolve(hosts).await;
+            if !resolved.is_empty() {
+                return Ok(resolved);
             }
-            let (is_over, why) = self.unresolved(hosts);
-            if is_over || Instant::now() >= until {
-                return Err(why);
+            let (are_lookups_done, reason) = self.unresolved(hosts);
+            if are_lookups_done || Instant::now() >= until {
+                return Err(reason);
             }
         }
     }
@@ -160,58 +160,58 @@ impl HostNames {
     /// Returns whether all lookups of `hosts` have completed, and why there is no address.
     fn unresolved(&self, hosts: &[HostAddress]) -> (bool, String) {
         let names = self.names();
-        let mut is_over = true;
-        let why = hosts.iter().filter_map(|host| {
+        let mut are_lookups_done = true;
+        let reason = hosts.iter().filter_map(|host| {
             let (text, name) = (host.name()?, names.get(host)?);
-            let why = match (name.look_up(), &name.failed) {
+            let reason = match (name.lookup_in_flight(), &name.failed) {
                 (Some(_), _) => {
-                    is_over = false;
+                    are_lookups_done = false;
                     "the name server has not answered yet"
                 }
-                (None, Some(why)) => why,
+                (None, Some(reason)) => reason,
                 (None, None) => "the resolver has panicked",
             };
-            Some(format!("the host name {text} cannot be resolved: {why}"))
+            Some(format!("the host name {text} cannot be resolved: {reason}"))
         });
-        let why = why.collect::<Vec<_>>().join("; ");
-        (is_over, why)
+        let reason = reason.collect::<Vec<_>>().join("; ");
+        (are_lookups_done, reason)
     }
 
     /// Starts a lookup unless one is in flight, because each can block a thread until the system
     /// resolver times out.
-    fn look_up(self: &Arc<Self>, host: &HostAddress) -> watch::Receiver<()> {
+    fn start_lookup(self: &Arc<Self>, host: &HostAddress) -> watch::Receiver<()> {
         let mut names = self.names();
         let name = names.entry(host.clone()).or_default();
-        if let Some(in_flight) = name.look_up() {
+        if let Some(in_flight) = name.lookup_in_flight() {
             return in_flight.clone();
         }
-        let (ended, in_flight) = watch::channel(());
+        let (done_tx, in_flight) = watch::channel(());
         name.in_flight = Some(in_flight.clone());
         drop(names);
         let resolver = Arc::clone(&self.resolver.read().unwrap_or_else(PoisonError::into_inner));
         let (all, host) = (Arc::clone(self), host.clone());
         tokio::spawn(async move {
-            let found = match host.name() {
+            let resolved = match host.name() {
                 Some(name) => resolver.resolve(name, host.port()).await,
                 None => Ok(Vec::new()),
             };
             let mut names = all.names();
             let name = names.entry(host.clone()).or_default();
             name.in_flight = None;
-            let failed = match found {
-                Ok(found) if !found.is_empty() => {
-                    name.addresses = found;
+            let failed = match resolved {
+                Ok(resolved) if !resolved.is_empty() => {
+                    name.addresses = resolved;
                     None
                 }
                 Ok(_) => Some("it has no address".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
-            if let Some(why) = failed.as_ref().filter(|_| name.failed.is_none()) {
-                tracing::warn!(%host, "the host name cannot be resolved: {why}");
+            if let Some(reason) = failed.as_ref().filter(|_| name.failed.is_none()) {
+                tracing::warn!(%host, "the host name cannot be resolved: {reason}");
             }
             name.failed = failed;
             drop(names);
-            drop(ended);
+            drop(done_tx);
         });
         in_flight
     }
@@ -227,8 +227,8 @@ mod tests {
 
     impl Resolver for FixedResolver {
         fn resolve<'a>(&'a self, _: &'a str, _: u16) -> LookUp<'a> {
-            let told = self.0.lock().unwrap().clone();
-            Box::pin(async move { told.ok_or_else(|| io::Error::other("no such host")) })
+            let configured = self.0.lock().unwrap().clone();
+            Box::pin(async move { configured.ok_or_else(|| io::Error::other("no such host")) })
         }
     }
 
@@ -238,15 +238,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_resolved_again_and_keeps_its_addresses_when_that_fails() {
-        let (names, told) = (Arc::<HostNames>::default(), FixedResolver::default());
-        names.set_resolver(Arc::new(told.clone()));
+        let (names, resolver) = (Arc::<HostNames>::default(), FixedResolver::default());
+        names.set_resolver(Arc::new(resolver.clone()));
         let hosts = ["a:7".parse().unwrap(), at(9).try_into().unwrap()];
         assert_eq!(names.resolve(&hosts).await, [at(9)]);
-        *told.0.lock().unwrap() = Some(vec![at(1), at(2)]);
+        *resolver.0.lock().unwrap() = Some(vec![at(1), at(2)]);
         assert_eq!(names.resolve(&hosts).await, [at(1), at(2), at(9)]);
-        *told.0.lock().unwrap() = Some(vec![at(3)]);
+        *resolver.0.lock().unwrap() = Some(vec![at(3)]);
         assert_eq!(names.resolve(&hosts).await, [at(3), at(9)]);
-        *told.0.lock().unwrap() = None;
+        *resolver.0.lock().unwrap() = None;
         assert_eq!(names.resolve(&hosts).await, [at(3), at(9)]);
     }
 
@@ -256,8 +256,8 @@ mod tests {
 
     impl Resolver for Faulty {
         fn resolve<'a>(&'a self, _: &'a str, _: u16) -> LookUp<'a> {
-            let was_asked = self.0.swap(true, std::sync::atomic::Ordering::SeqCst);
-            assert!(was_asked, "a fault of the program's resolver");
+            let was_queried = self.0.swap(true, std::sync::atomic::Ordering::SeqCst);
+            assert!(was_queried, "a fault of the program's resolver");
             Box::pin(async { Ok(vec![at(1)]) })
         }
     }
@@ -275,7 +275,7 @@ mod tests {
     #[tokio::test]
     async fn the_systems_hosts_file_is_read() {
         let names = Arc::<HostNames>::default();
-        let found = names.resolve(&["localhost:7".parse().unwrap()]).await;
-        assert!(!found.is_empty() && found.iter().all(|one| one.ip().is_loopback()));
+        let resolved = names.resolve(&["localhost:7".parse().unwrap()]).await;
+        assert!(!resolved.is_empty() && resolved.iter().all(|one| one.ip().is_loopback()));
     }
 }

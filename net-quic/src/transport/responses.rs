@@ -97,18 +97,18 @@ impl ResponseQueue {
         self.bytes.extend_from_slice(&[0; PREFIX]);
         response.encode(&mut self.bytes);
         let length = self.bytes.len() - begin - PREFIX;
-        let is_whole = length <= self.frame_bytes_max;
-        if is_whole && (length <= PART_BYTES || !self.takes_parts) {
+        let fits_one_frame = length <= self.frame_bytes_max;
+        if fits_one_frame && (length <= PART_BYTES || !self.takes_parts) {
             let prefix = (length as u32).to_le_bytes();
             self.bytes[begin..begin + PREFIX].copy_from_slice(&prefix);
             return;
         }
-        let whole = self.bytes.split_off(begin + PREFIX);
+        let encoded = self.bytes.split_off(begin + PREFIX);
         self.bytes.truncate(begin);
         let id = response.id();
         if self.takes_parts && length <= self.response_bytes_max {
             self.long_bytes += length;
-            self.long.push_back((id, whole.into()));
+            self.long.push_back((id, encoded.into()));
         } else if self.takes_parts {
             let (size, limit) = (length as u64, self.response_bytes_max as u64);
             self.add(&ClientResponse::TooLong { id, size, limit });
@@ -138,16 +138,21 @@ impl ResponseQueue {
         let Some((id, mut rest)) = self.long.pop_front() else {
             return;
         };
-        let most = self.frame_bytes_max.saturating_sub(PART_OVERHEAD);
-        let bytes = rest.split_to(rest.len().min(PART_BYTES.min(most).max(1)));
+        let max_bytes = self.frame_bytes_max.saturating_sub(PART_OVERHEAD);
+        let bytes = rest.split_to(rest.len().min(PART_BYTES.min(max_bytes).max(1)));
         self.long_bytes -= bytes.len();
-        let left = rest.len() as u64;
-        if left > 0 {
+        let remaining = rest.len() as u64;
+        if remaining > 0 {
             self.long.push_back((id, rest));
         }
         let begin = self.bytes.len();
         self.bytes.extend_from_slice(&[0; PREFIX]);
-        ClientResponse::Part { id, left, bytes }.encode(&mut self.bytes);
+        ClientResponse::Part {
+            id,
+            left: remaining,
+            bytes,
+        }
+        .encode(&mut self.bytes);
         let length = (self.bytes.len() - begin - PREFIX) as u32;
         self.bytes[begin..begin + PREFIX].copy_from_slice(&length.to_le_bytes());
     }
@@ -162,20 +167,20 @@ impl Parts {
     pub(crate) fn add(
         &mut self,
         id: u64,
-        left: u64,
+        remaining: u64,
         bytes: &[u8],
     ) -> Result<Option<ClientResponse>, consensus_core::DecodeError> {
-        let whole = self.0.entry(id).or_default();
-        if (whole.len() + bytes.len()) as u64 + left > RESPONSE_BYTES_MAX as u64 {
-            let what = "a response in parts";
-            return Err(consensus_core::DecodeError::OutOfRange { what });
+        let assembled = self.0.entry(id).or_default();
+        if (assembled.len() + bytes.len()) as u64 + remaining > RESPONSE_BYTES_MAX as u64 {
+            let description = "a response in parts";
+            return Err(consensus_core::DecodeError::OutOfRange { what: description });
         }
-        whole.extend_from_slice(bytes);
-        if left > 0 {
+        assembled.extend_from_slice(bytes);
+        if remaining > 0 {
             return Ok(None);
         }
-        let whole = self.0.remove(&id).unwrap_or_default();
-        ClientResponse::decode(whole.into()).map(Some)
+        let assembled = self.0.remove(&id).unwrap_or_default();
+        ClientResponse::decode(assembled.into()).map(Some)
     }
 
     /// Discards the parts of a call that is no longer awaited.
@@ -199,8 +204,8 @@ mod tests {
     }
 
     /// Drains the queue and returns the responses that a client would receive, in order.
-    fn arrives(queue: &mut ResponseQueue, frame_bytes_max: usize) -> Vec<ClientResponse> {
-        let (mut seen, mut parts) = (Vec::new(), Parts::default());
+    fn drain_responses(queue: &mut ResponseQueue, frame_bytes_max: usize) -> Vec<ClientResponse> {
+        let (mut received, mut parts) = (Vec::new(), Parts::default());
         while !queue.is_empty() {
             queue.refill();
             let mut splitter = FrameSplitter::new(frame_bytes_max as u32);
@@ -209,13 +214,13 @@ mod tests {
             while let Some(frame) = splitter.next().unwrap() {
                 match ClientResponse::decode(frame).unwrap() {
                     ClientResponse::Part { id, left, bytes } => {
-                        seen.extend(parts.add(id, left, &bytes).unwrap());
+                        received.extend(parts.add(id, left, &bytes).unwrap());
                     }
-                    whole => seen.push(whole),
+                    complete => received.push(complete),
                 }
             }
         }
-        seen
+        received
     }
 
     #[test]
@@ -224,9 +229,9 @@ mod tests {
         for response in [done(1, 3 * FRAME), done(2, 10), done(3, FRAME), done(4, 20)] {
             queue.add(&response);
         }
-        let seen = arrives(&mut queue, FRAME);
+        let received = drain_responses(&mut queue, FRAME);
         assert_eq!(
-            seen,
+            received,
             [done(2, 10), done(4, 20), done(3, FRAME), done(1, 3 * FRAME)]
         );
         assert_eq!(queue.long_bytes, 0);
@@ -237,9 +242,9 @@ mod tests {
         let mut queue = ResponseQueue::new(FRAME, false);
         queue.add(&done(1, FRAME));
         queue.add(&done(2, FRAME - PART_OVERHEAD));
-        let seen = arrives(&mut queue, FRAME);
+        let received = drain_responses(&mut queue, FRAME);
         assert_eq!(
-            seen,
+            received,
             [
                 ClientResponse::Unknown { id: 1 },
                 done(2, FRAME - PART_OVERHEAD)
@@ -252,7 +257,8 @@ mod tests {
         let mut queue = ResponseQueue::new(FRAME, true);
         queue.response_bytes_max = 2 * FRAME;
         queue.add(&done(1, 2 * FRAME));
-        let [ClientResponse::TooLong { id: 1, size, limit }] = arrives(&mut queue, FRAME)[..]
+        let [ClientResponse::TooLong { id: 1, size, limit }] =
+            drain_responses(&mut queue, FRAME)[..]
         else {
             panic!("it was sent");
         };
@@ -263,6 +269,6 @@ mod tests {
     fn parts_fit_a_client_that_takes_little() {
         let mut queue = ResponseQueue::new(100, true);
         queue.add(&done(1, 1000));
-        assert_eq!(arrives(&mut queue, 100), [done(1, 1000)]);
+        assert_eq!(drain_responses(&mut queue, 100), [done(1, 1000)]);
     }
 }

@@ -31,7 +31,7 @@ struct State {
     stream: Option<SendStream>,
     /// Incremented for each new stream, so that the previous stream's writer exits.
     epoch: u64,
-    waiting: Waiting,
+    waiting: PendingFrames,
     /// The unwritten remainder of the current batch. Never dropped, because that could truncate a
     /// frame. The stream holds on to these buffers until the peer acknowledges them, which avoids a
     /// copy.
@@ -43,7 +43,7 @@ struct State {
 
 /// Frames that have not been offered to the stream yet.
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingFrames {
     /// The frames without their large payloads. Bytes before `start` have been dropped.
     buffer: Vec<u8>,
     start: usize,
@@ -56,15 +56,15 @@ struct Waiting {
     last_batch_bytes: usize,
 }
 
-impl Waiting {
+impl PendingFrames {
     const fn bytes(&self) -> usize {
         self.buffer.len() - self.start + self.payload_bytes
     }
 
-    /// Adds a frame and returns its size with the prefix, or its length if that exceeds `most`.
+    /// Adds a frame and returns its size with the prefix, or its length if that exceeds `max_bytes`.
     fn push(
         &mut self,
-        most: usize,
+        max_bytes: usize,
         encode: impl FnOnce(&mut Vec<u8>, &mut Splices),
     ) -> Result<usize, usize> {
         if self.buffer.capacity() == 0 {
@@ -76,7 +76,7 @@ impl Waiting {
         encode(&mut self.buffer, &mut splices);
         let size = self.buffer.len() - begin;
         let length = size - PREFIX + splices.bytes();
-        let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= most) else {
+        let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= max_bytes) else {
             self.buffer.truncate(begin);
             return Err(length);
         };
@@ -97,7 +97,9 @@ impl Waiting {
             self.start += self.sizes.pop_front().unwrap_or(0);
             // A payload follows its frame's prefix, so one at `start` ends the dropped frame.
             let start = self.start;
-            while let Some((_, payload)) = self.payloads.pop_front_if(|(at, _)| *at <= start) {
+            while let Some((_, payload)) =
+                self.payloads.pop_front_if(|(offset, _)| *offset <= start)
+            {
                 self.payload_bytes -= payload.len();
             }
             dropped += 1;
@@ -106,7 +108,9 @@ impl Waiting {
         if self.start > limit {
             let start = std::mem::take(&mut self.start);
             self.buffer.drain(..start);
-            self.payloads.iter_mut().for_each(|(at, _)| *at -= start);
+            self.payloads
+                .iter_mut()
+                .for_each(|(offset, _)| *offset -= start);
         }
         dropped
     }
@@ -118,8 +122,8 @@ impl Waiting {
         self.last_batch_bytes = buffer.len().min(RESERVED);
         // Interleave slices of the buffer with the shared payloads, in stream order, without
         // copying.
-        for (at, payload) in self.payloads.drain(..) {
-            let before = buffer.split_to(at - std::mem::replace(&mut self.start, at));
+        for (offset, payload) in self.payloads.drain(..) {
+            let before = buffer.split_to(offset - std::mem::replace(&mut self.start, offset));
             chunks.extend([before, payload]);
         }
         chunks.push(buffer);
@@ -179,7 +183,7 @@ impl SendQueue {
             state: Mutex::new(State {
                 stream: None,
                 epoch: 0,
-                waiting: Waiting::default(),
+                waiting: PendingFrames::default(),
                 writing: Vec::new(),
                 is_blocked: false,
                 limit,
@@ -227,10 +231,10 @@ impl SendQueue {
         self.lock().end();
     }
 
-    /// Appends a frame that `encode` writes. `most` is the longest payload allowed.
+    /// Appends a frame that `encode` writes. `max_bytes` is the longest payload allowed.
     pub(crate) fn push(
         &self,
-        most: usize,
+        max_bytes: usize,
         encode: impl FnOnce(&mut Vec<u8>, &mut Splices),
     ) -> Pushed {
         let mut state = self.lock();
@@ -238,7 +242,7 @@ impl SendQueue {
             return Pushed::Closed;
         }
         let limit = state.limit;
-        match state.waiting.push(most, encode) {
+        match state.waiting.push(max_bytes, encode) {
             Ok(bytes) => {
                 let dropped = state.waiting.trim(limit);
                 Pushed::Queued { bytes, dropped }
@@ -360,8 +364,8 @@ impl State {
                 self.waiting.take(&mut self.writing);
             }
             // `write_chunks` is cancel safe: if it is pending, nothing was written.
-            let wrote = pin!(stream.write_chunks(&mut self.writing)).poll(context);
-            match wrote {
+            let write_result = pin!(stream.write_chunks(&mut self.writing)).poll(context);
+            match write_result {
                 Poll::Ready(Ok(_)) => self.writing.retain(|chunk| !chunk.is_empty()),
                 Poll::Ready(Err(_)) => {
                     // The connection is lost. Its own task detects and reports that.
@@ -392,7 +396,7 @@ mod tests {
             .map(|(fill, size)| Bytes::from(vec![fill; size]));
         let values: Vec<_> = values.collect();
         for count in 1..=values.len() {
-            let (mut waiting, mut dropped) = (Waiting::default(), 0);
+            let (mut waiting, mut dropped) = (PendingFrames::default(), 0);
             for value in &values[..count] {
                 let encode = |out: &mut _, splices: &mut _| value.put_spliced(out, splices);
                 assert!(

@@ -45,8 +45,8 @@ pub trait Gateway: Send + Sync + 'static {
 
     /// Handles an operator's request to change the membership or leader. Dropped like a call. By
     /// default, rejects the request as unmanaged.
-    fn manage(&self, what: Manage) -> impl Future<Output = Answer> + Send {
-        let _ = what;
+    fn manage(&self, operation: Manage) -> impl Future<Output = Answer> + Send {
+        let _ = operation;
         std::future::ready(Answer::Refused(Refusal::Unmanaged))
     }
 
@@ -87,7 +87,12 @@ pub(crate) trait Serve: Send + Sync + 'static {
     ) -> Boxed<'static, Option<CloseReason>>;
 
     /// Starts one request that is addressed to this service's group.
-    fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Dispatch;
+    fn start_request(
+        self: Arc<Self>,
+        shared: &Shared,
+        role: Role,
+        request: ClientRequest,
+    ) -> Dispatch;
 
     /// A watch on the group's leader, for clients that have addressed the group.
     fn watch(&self) -> Option<Watch>;
@@ -158,12 +163,12 @@ impl<G: Gateway> Serve for Service<G> {
         established: Established,
     ) -> Boxed<'static, Option<CloseReason>> {
         Box::pin(async move {
-            let left = established
+            let remaining = established
                 .name
                 .not_after
                 .duration_since(platform::wall_clock());
-            let left = left.unwrap_or_default();
-            let most = shared.limits.connection_age.saturating_mul(2);
+            let remaining = remaining.unwrap_or_default();
+            let max_age = shared.limits.connection_age.saturating_mul(2);
             tokio::select! {
                 biased;
                 // Check for revocation before serving any request.
@@ -171,8 +176,8 @@ impl<G: Gateway> Serve for Service<G> {
                 close_reason = serve(&*self, &shared, established) => close_reason,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
-                () = sleep(most) => None,
-                () = sleep(left) => {
+                () = sleep(max_age) => None,
+                () = sleep(remaining) => {
                     let why = "the certificate has expired";
                     Some(CloseReason::new(Counter::CertificateExpired, why))
                 }
@@ -181,10 +186,16 @@ impl<G: Gateway> Serve for Service<G> {
         })
     }
 
-    fn ask(self: Arc<Self>, shared: &Shared, role: Role, request: ClientRequest) -> Dispatch {
+    fn start_request(
+        self: Arc<Self>,
+        shared: &Shared,
+        role: Role,
+        request: ClientRequest,
+    ) -> Dispatch {
         match begin(&*self, shared, role, request) {
-            Dispatch::Pending(id, asked) => {
-                let pending_response = async move { answer(&self.gateway, id, asked).await };
+            Dispatch::Pending(id, pending) => {
+                let pending_response =
+                    async move { handle_request(&self.gateway, id, pending).await };
                 Dispatch::Pending(id, Pending::Elsewhere(Box::pin(pending_response)))
             }
             completed @ Dispatch::Completed(_) => completed,
@@ -219,7 +230,7 @@ async fn serve<G: Gateway>(
     let view_update = next_view(view, supports_views);
     tokio::pin!(view_update);
     // The groups that this client has addressed, and a leader watch for each.
-    let (mut named, mut leaders) = (BTreeSet::new(), FuturesUnordered::new());
+    let (mut watched_groups, mut leaders) = (BTreeSet::new(), FuturesUnordered::new());
     let mut calls = FuturesUnordered::new();
     let mut open = OpenCalls::default();
     let mut closing = shared.closing.subscribe();
@@ -254,22 +265,24 @@ async fn serve<G: Gateway>(
                 _ => None,
             };
             if let Some(group) = group
-                && !named.contains(&group)
+                && !watched_groups.contains(&group)
                 && let Some(watch) = shared.service_of(group).and_then(|service| service.watch())
             {
-                named.insert(group);
+                watched_groups.insert(group);
                 leaders.push(next_leader(group, watch.led(), None));
             }
             // Per-group accounting is needed only on a multi-group node.
             let group = service.is_host.then(|| group.unwrap_or_default());
-            let left = shared.limits.calls - calls.len();
+            let free_slots = shared.limits.calls - calls.len();
             match begin(service, shared, name.role, request) {
-                Dispatch::Pending(id, _) if !open.has_room(group, left) && shared.has_groups() => {
+                Dispatch::Pending(id, _)
+                    if !open.has_room(group, free_slots) && shared.has_groups() =>
+                {
                     responses.add(&ClientResponse::to(id, Answer::Refused(Refusal::Busy)));
                 }
-                Dispatch::Pending(id, asked) => {
+                Dispatch::Pending(id, pending) => {
                     open.begin(group);
-                    let pending_response = answer(&service.gateway, id, asked);
+                    let pending_response = handle_request(&service.gateway, id, pending);
                     calls.push(async move { (group, pending_response.await) });
                 }
                 Dispatch::Completed(response) => responses.add(&response),
@@ -317,7 +330,7 @@ async fn serve<G: Gateway>(
                 // The replica has stopped. If another starts, the client's next request renews the
                 // watch.
                 None => {
-                    named.remove(&group);
+                    watched_groups.remove(&group);
                 }
             },
             _ = closing.wait_for(|closing| *closing), if is_reading => is_reading = false,
@@ -329,19 +342,25 @@ async fn serve<G: Gateway>(
 }
 
 /// A watch on a group's epoch and leader.
-type Led = watch::Receiver<(Epoch, Option<NodeId>)>;
+type LeaderWatch = watch::Receiver<(Epoch, Option<NodeId>)>;
 
 /// Waits until the group's epoch or leader differs from `before`. Yields `None` if its replica has
 /// stopped.
 async fn next_leader(
     group: GroupId,
-    mut led: Led,
+    mut leadership: LeaderWatch,
     before: Option<(Epoch, NodeId)>,
-) -> (GroupId, Option<(Epoch, NodeId)>, Led) {
-    let named = |(epoch, leader): (Epoch, Option<NodeId>)| leader.map(|leader| (epoch, leader));
-    let is_next = |led: &_| named(*led).is_some_and(|led| Some(led) != before);
-    let next = led.wait_for(is_next).await.map(|led| *led);
-    (group, next.ok().and_then(named), led)
+) -> (GroupId, Option<(Epoch, NodeId)>, LeaderWatch) {
+    let known_leader =
+        |(epoch, leader): (Epoch, Option<NodeId>)| leader.map(|leader| (epoch, leader));
+    let is_next = |leadership: &_| {
+        known_leader(*leadership).is_some_and(|leadership| Some(leadership) != before)
+    };
+    let next = leadership
+        .wait_for(is_next)
+        .await
+        .map(|leadership| *leadership);
+    (group, next.ok().and_then(known_leader), leadership)
 }
 
 /// Waits for this node's view of its group to change. Never returns if the client's wire version
@@ -379,13 +398,14 @@ fn begin<G: Gateway>(
     };
     // Dispatch to the addressed group's service. Such a service has a `watch`, and never dispatches
     // further.
-    let is_elsewhere = service.is_host || group != GroupId::default();
-    if is_elsewhere && service.watch.is_none() {
+    let needs_routing = service.is_host || group != GroupId::default();
+    if needs_routing && service.watch.is_none() {
         if let Some(other) = shared.service_of(group) {
-            return other.ask(shared, role, request);
+            return other.start_request(shared, role, request);
         }
-        let asks_host = group == WHOLE_HOST && matches!(request, ClientRequest::Inspect { .. });
-        if group != GroupId::default() && !(asks_host && service.is_host) {
+        let is_host_inspection =
+            group == WHOLE_HOST && matches!(request, ClientRequest::Inspect { .. });
+        if group != GroupId::default() && !(is_host_inspection && service.is_host) {
             return no_replica(group, request);
         }
     }
@@ -448,7 +468,7 @@ fn begin<G: Gateway>(
 /// Rejects a request for a group without a local replica. Calls get `NotLeader`, so that the client
 /// tries another node.
 fn no_replica(group: GroupId, request: ClientRequest) -> Dispatch {
-    let why = || format!("this node has no replica of group {}", group.0);
+    let reason = || format!("this node has no replica of group {}", group.0);
     Dispatch::Completed(match request {
         ClientRequest::Call { id, .. } | ClientRequest::Manage { id, .. } => {
             ClientResponse::to(id, Answer::Refused(Refusal::NotLeader(None)))
@@ -456,8 +476,11 @@ fn no_replica(group: GroupId, request: ClientRequest) -> Dispatch {
         ClientRequest::Inspect { id }
         | ClientRequest::Link { id, .. }
         | ClientRequest::KeepBackup { id, .. }
-        | ClientRequest::ReadBackup { id, .. } => ClientResponse::Denied { id, why: why() },
-        ClientRequest::Of { .. } => ClientResponse::Denied { id: 0, why: why() },
+        | ClientRequest::ReadBackup { id, .. } => ClientResponse::Denied { id, why: reason() },
+        ClientRequest::Of { .. } => ClientResponse::Denied {
+            id: 0,
+            why: reason(),
+        },
     })
 }
 
@@ -472,13 +495,15 @@ pub(crate) enum Pending {
 }
 
 /// Runs a request. All kinds share this one future type, so that calls need no boxing.
-async fn answer(gateway: &impl Gateway, id: u64, asked: Pending) -> ClientResponse {
-    let backup = match asked {
+async fn handle_request(gateway: &impl Gateway, id: u64, pending: Pending) -> ClientResponse {
+    let backup = match pending {
         Pending::Elsewhere(pending_response) => return pending_response.await,
         Pending::Call(client, sequence, body) => {
             return ClientResponse::to(id, gateway.call(client, sequence, body).await);
         }
-        Pending::Manage(what) => return ClientResponse::to(id, gateway.manage(what).await),
+        Pending::Manage(operation) => {
+            return ClientResponse::to(id, gateway.manage(operation).await);
+        }
         // Backup requests are rare and their futures are large, so box them.
         Pending::KeepBackup(from) => Box::pin(gateway.keep_backup(from)).await.map(|manifest| {
             let mut bytes = Vec::new();
@@ -491,7 +516,7 @@ async fn answer(gateway: &impl Gateway, id: u64, asked: Pending) -> ClientRespon
     };
     match backup {
         Ok(result) => ClientResponse::Done { id, result },
-        Err(why) => ClientResponse::Denied { id, why },
+        Err(error) => ClientResponse::Denied { id, why: error },
     }
 }
 
@@ -516,13 +541,13 @@ async fn read(frames: &mut Frames) -> Result<Option<Vec<ClientRequest>>, CloseRe
 }
 
 fn link(shared: &Shared, role: Role, id: u64, command: &str) -> ClientResponse {
-    let denied = |why: String| ClientResponse::Denied { id, why };
+    let denied = |reason: String| ClientResponse::Denied { id, why: reason };
     if role != Role::Operator {
         return denied("only an operator certificate may change links".into());
     }
     if command.len() > LINK_COMMAND_BYTES_MAX {
-        let why = format!("a link command of {} bytes is too long", command.len());
-        return denied(why);
+        let reason = format!("a link command of {} bytes is too long", command.len());
+        return denied(reason);
     }
     let Some(link) = &shared.link else {
         return denied("this node was started without emulated links".into());

@@ -155,14 +155,14 @@ impl Shared {
 
     /// Updates the address book and everything that depends on it: connections, emulated links and
     /// the clients' view.
-    pub(crate) fn learn(self: &Arc<Self>, how: impl FnOnce(&mut AddressBook)) {
+    pub(crate) fn learn(self: &Arc<Self>, update: impl FnOnce(&mut AddressBook)) {
         let mut book = self
             .addresses
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        how(&mut book);
-        let places = book.all(self.hello.node);
-        self.show_link(&places);
+        update(&mut book);
+        let locations = book.all(self.hello.node);
+        self.show_link(&locations);
         let (index, members) = (book.index(), book.for_clients(self.hello.node));
         self.view.send_if_modified(|view| {
             let view = view.get_or_insert_default();
@@ -171,17 +171,17 @@ impl Shared {
             has_changed
         });
         // Still under the lock, so that the newest addresses take effect last.
-        for (node, place) in &places {
+        for (node, location) in &locations {
             if *node != self.hello.node {
-                self.enter(*node).place(place.clone());
+                self.enter(*node).place(location.clone());
             }
         }
         for peer in self.peer_table.all() {
             if peer.is_member()
-                && !places.contains_key(&peer.node)
-                && let Some(ended) = peer.remove()
+                && !locations.contains_key(&peer.node)
+                && let Some(closed_connection) = peer.remove()
             {
-                ended.close(close::CLOSED, b"no longer a member");
+                closed_connection.close(close::CLOSED, b"no longer a member");
             }
         }
     }
@@ -197,24 +197,24 @@ impl Shared {
     }
 
     /// Passes the addresses of the nodes to the emulated links.
-    fn show_link(&self, places: &SortedMap<NodeId, PeerLocation>) {
+    fn show_link(&self, locations: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
-        let addresses = places.iter().flat_map(|(node, place)| {
-            let known = self.names.known(&place.addresses).into_iter();
-            known.map(|address| (*node, address))
+        let addresses = locations.iter().flat_map(|(node, location)| {
+            let cached = self.names.known(&location.addresses).into_iter();
+            cached.map(|address| (*node, address))
         });
         link.set_members(addresses);
     }
 
     /// Resolves `hosts` to socket addresses with fresh lookups.
     pub(crate) async fn resolve(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
-        let found = self.names.resolve(hosts).await;
+        let resolved = self.names.resolve(hosts).await;
         if self.link.is_some() && hosts.iter().any(|host| host.name().is_some()) {
             let book = self.addresses.lock();
-            let places = book.unwrap_or_else(PoisonError::into_inner);
-            self.show_link(&places.all(self.hello.node));
+            let address_book = book.unwrap_or_else(PoisonError::into_inner);
+            self.show_link(&address_book.all(self.hello.node));
         }
-        found
+        resolved
     }
 
     pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
@@ -241,8 +241,9 @@ impl Shared {
     }
 
     pub(crate) fn certificate_expires(&self) -> Duration {
-        let ends = self.not_after.borrow();
-        ends.duration_since(platform::wall_clock())
+        let expiry = self.not_after.borrow();
+        expiry
+            .duration_since(platform::wall_clock())
             .unwrap_or_default()
     }
 
@@ -315,14 +316,14 @@ impl Shared {
         self.lose(node, None);
     }
 
-    /// Notifies every group but `except` that a node is lost.
-    pub(crate) fn lose(&self, node: NodeId, except: Option<GroupId>) {
+    /// Notifies every group but `excluded` that a node is lost.
+    pub(crate) fn lose(&self, node: NodeId, excluded: Option<GroupId>) {
         let groups = self
             .groups
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        for (_, handler) in groups.iter().filter(|(group, _)| Some(**group) != except) {
+        for (_, handler) in groups.iter().filter(|(group, _)| Some(**group) != excluded) {
             handler.unreachable(node);
         }
     }

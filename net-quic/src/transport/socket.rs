@@ -27,8 +27,8 @@ fn bind<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> i
         if error.kind() == io::ErrorKind::AddrInUse || address.ip() != Ipv6Addr::UNSPECIFIED {
             return Err(error);
         }
-        let every = SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port()));
-        bind(every).map_err(|_| error)
+        let wildcard = SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port()));
+        bind(wildcard).map_err(|_| error)
     })
 }
 
@@ -87,7 +87,7 @@ impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(Writable {
             socket: self,
-            waits: None,
+            readiness: None,
         })
     }
 
@@ -144,7 +144,7 @@ impl AsyncUdpSocket for Socket {
 /// only the last task that called it.
 struct Writable {
     socket: Arc<Socket>,
-    waits: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+    readiness: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
 impl fmt::Debug for Writable {
@@ -156,12 +156,17 @@ impl fmt::Debug for Writable {
 impl UdpPoller for Writable {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let socket = Arc::clone(&self.socket);
-        let waits = || -> Pin<Box<dyn Future<Output = _> + Send + Sync>> {
+        let wait_writable = || -> Pin<Box<dyn Future<Output = _> + Send + Sync>> {
             Box::pin(async move { socket.io.writable().await })
         };
-        let ended = ready!(self.waits.get_or_insert_with(waits).as_mut().poll(context));
-        self.waits = None;
-        Poll::Ready(ended)
+        let result = ready!(
+            self.readiness
+                .get_or_insert_with(wait_writable)
+                .as_mut()
+                .poll(context)
+        );
+        self.readiness = None;
+        Poll::Ready(result)
     }
 }
 
@@ -222,12 +227,12 @@ mod tests {
 
     #[test]
     fn every_address_is_one_of_ipv4_where_there_is_no_ipv6() {
-        let without = |address: SocketAddr| match address {
+        let bind_without_ipv6 = |address: SocketAddr| match address {
             SocketAddr::V4(_) => Ok(address),
             SocketAddr::V6(_) => Err(io::ErrorKind::Unsupported.into()),
         };
-        let of = |text: &str| bind(text.parse().expect("an address"), without).ok();
-        assert_eq!(of("[::]:4700"), "0.0.0.0:4700".parse().ok());
-        assert_eq!(of("[::1]:4700"), None, "that is one address");
+        let bind_to = |text: &str| bind(text.parse().expect("an address"), bind_without_ipv6).ok();
+        assert_eq!(bind_to("[::]:4700"), "0.0.0.0:4700".parse().ok());
+        assert_eq!(bind_to("[::1]:4700"), None, "that is one address");
     }
 }

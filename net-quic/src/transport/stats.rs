@@ -171,12 +171,17 @@ impl Stats {
 
     /// Increments a counter, and logs at most one line per minute and peer, so that a flood of
     /// connections cannot fill the disk.
-    pub(crate) fn refuse(&self, counter: Counter, peer: impl fmt::Display, why: impl fmt::Display) {
+    pub(crate) fn refuse(
+        &self,
+        counter: Counter,
+        peer: impl fmt::Display,
+        reason: impl fmt::Display,
+    ) {
         self.add(counter, 1);
-        self.log(counter, peer.to_string(), &why);
+        self.log(counter, peer.to_string(), &reason);
     }
 
-    fn log(&self, counter: Counter, mut peer: String, why: &dyn fmt::Display) {
+    fn log(&self, counter: Counter, mut peer: String, reason: &dyn fmt::Display) {
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if logged.len() >= PEERS_MAX && !logged.contains_key(&peer) {
@@ -186,18 +191,20 @@ impl Stats {
                 "others".clone_into(&mut peer);
             }
         }
-        let known = logged.entry(peer.clone());
-        let entry = known.and_modify(|entry| entry.1 += 1).or_insert((now, 0));
+        let logged_entry = logged.entry(peer.clone());
+        let entry = logged_entry
+            .and_modify(|entry| entry.1 += 1)
+            .or_insert((now, 0));
         let (since, silent) = *entry;
         if silent == 0 || now.duration_since(since) >= LOG_INTERVAL {
             *entry = (now, 0);
             drop(logged);
             // A bare reason such as "timed out" needs a subject.
-            let what = match counter {
+            let prefix = match counter {
                 Counter::PeersLost => "the connection is lost: ",
                 _ => "",
             };
-            tracing::warn!(%peer, kind = counter.name(), silent, "{what}{why}");
+            tracing::warn!(%peer, kind = counter.name(), silent, "{prefix}{reason}");
         }
     }
 }

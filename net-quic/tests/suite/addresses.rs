@@ -24,7 +24,7 @@ use tokio::{net::UdpSocket, sync::mpsc};
 #[derive(Clone, Default)]
 struct Names {
     addresses: Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>,
-    asked: Arc<AtomicUsize>,
+    lookups: Arc<AtomicUsize>,
 }
 
 impl Names {
@@ -36,9 +36,9 @@ impl Names {
 
 impl Resolver for Names {
     fn resolve<'a>(&'a self, name: &'a str, _: u16) -> LookUp<'a> {
-        self.asked.fetch_add(1, SeqCst);
-        let found = self.addresses.lock().unwrap().get(name).cloned();
-        Box::pin(async move { found.ok_or_else(|| io::Error::other("no such host")) })
+        self.lookups.fetch_add(1, SeqCst);
+        let resolved = self.addresses.lock().unwrap().get(name).cloned();
+        Box::pin(async move { resolved.ok_or_else(|| io::Error::other("no such host")) })
     }
 }
 
@@ -50,44 +50,48 @@ fn host(text: &str) -> HostAddress {
 #[tokio::test]
 async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(Echo, String::new);
     // Forward only the client's packets, and drop the replies.
     let link = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = link.local_addr().unwrap();
     let identity = ca.issue(Role::Client).unwrap();
-    let dialling = raw::dial(address, 1, raw::config(&identity, raw::CLIENT, None));
+    let dial = raw::dial(address, 1, raw::config(&identity, raw::CLIENT, None));
     let mut packet = vec![0; 65_536];
-    let answered = async {
+    let relay = async {
         loop {
             let (length, from) = link.recv_from(&mut packet).await.unwrap();
-            if from == one.address {
+            if from == node_1.address {
                 return;
             }
-            link.send_to(&packet[..length], one.address).await.unwrap();
+            link.send_to(&packet[..length], node_1.address)
+                .await
+                .unwrap();
         }
     };
     tokio::select! {
-        _ = dialling => panic!("no response was passed on"),
-        () = answered => {}
+        _ = dial => panic!("no response was passed on"),
+        () = relay => {}
     }
     let given_up = async {
         loop {
             let (length, from) = link.recv_from(&mut packet).await.unwrap();
-            if from != one.address {
-                link.send_to(&packet[..length], one.address).await.unwrap();
+            if from != node_1.address {
+                link.send_to(&packet[..length], node_1.address)
+                    .await
+                    .unwrap();
                 return;
             }
         }
     };
     tokio::time::timeout(PATIENCE, given_up).await.unwrap();
-    let client = client(&ca, Role::Client, &[&one]);
+    let client = client(&ca, Role::Client, &[&node_1]);
     client.inspect(NodeId(1), PATIENCE).await.unwrap();
-    assert_eq!(one.count(Counter::HandshakeFailed), 0);
+    assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }
 
 /// A local address at which no node responds.
-fn nobody() -> (std::net::UdpSocket, SocketAddr) {
+fn unresponsive_address() -> (std::net::UdpSocket, SocketAddr) {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
     (socket, address)
@@ -97,19 +101,19 @@ fn call(client: &Client) -> impl Future<Output = bool> + use<> {
     let client = client.clone();
     async move {
         let body = Bytes::from_static(b"here");
-        let answer = client.call(ClientId(1), Sequence(1), body, PATIENCE);
-        matches!(answer.await, Ok(Answer::Done(_)))
+        let response = client.call(ClientId(1), Sequence(1), body, PATIENCE);
+        matches!(response.await, Ok(Answer::Done(_)))
     }
 }
 
 #[tokio::test]
 async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
-    let (_silent, silence) = nobody();
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(Echo, String::new);
+    let (_silent, silence) = unresponsive_address();
     let names = Names::default();
-    names.set("one", &[silence, one.address]);
+    names.set("one", &[silence, node_1.address]);
     let identity = ca.issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
@@ -118,10 +122,10 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
 
     // The node moves, and its name is updated.
     let moved = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 2);
-    one.endpoint.close().await;
-    let one = start(moved);
-    one.endpoint.serve(Echo, String::new);
-    names.set("one", &[one.address]);
+    node_1.endpoint.close().await;
+    let node_1 = start(moved);
+    node_1.endpoint.serve(Echo, String::new);
+    names.set("one", &[node_1.address]);
     assert!(call(&client).await);
 }
 
@@ -129,23 +133,23 @@ async fn a_client_finds_a_node_by_name_and_tries_every_address_of_it() {
 /// address that the client should dial.
 async fn router(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAddr {
     let local = SocketAddr::from(([127, 0, 0, 1], 0));
-    let inside = UdpSocket::bind(local).await.unwrap();
-    let mut outside = UdpSocket::bind(local).await.unwrap();
-    let address = inside.local_addr().unwrap();
+    let inner_socket = UdpSocket::bind(local).await.unwrap();
+    let mut outer_socket = UdpSocket::bind(local).await.unwrap();
+    let address = inner_socket.local_addr().unwrap();
     tokio::spawn(async move {
-        let (mut out, mut back) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let (mut out, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
         let mut client = address;
         loop {
             tokio::select! {
-                Ok((length, from)) = inside.recv_from(&mut out) => {
+                Ok((length, from)) = inner_socket.recv_from(&mut out) => {
                     client = from;
-                    outside.send_to(&out[..length], node).await.unwrap();
+                    outer_socket.send_to(&out[..length], node).await.unwrap();
                 }
-                Ok((length, _)) = outside.recv_from(&mut back) => {
-                    inside.send_to(&back[..length], client).await.unwrap();
+                Ok((length, _)) = outer_socket.recv_from(&mut inbound) => {
+                    inner_socket.send_to(&inbound[..length], client).await.unwrap();
                 }
                 told = renumber.recv() => match told {
-                    Some(()) => outside = UdpSocket::bind(local).await.unwrap(),
+                    Some(()) => outer_socket = UdpSocket::bind(local).await.unwrap(),
                     None => return,
                 },
             }
@@ -154,15 +158,15 @@ async fn router(node: SocketAddr, mut renumber: mpsc::Receiver<()>) -> SocketAdd
     address
 }
 
-/// As when switching from Wi-Fi to mobile data. Otherwise the client would wait for the idle
-/// timeout and reconnect.
+/// A client's address changes when it switches from Wi-Fi to mobile data, for example. Without
+/// migration it would wait for the idle timeout and reconnect.
 #[tokio::test]
 async fn a_client_whose_address_changes_keeps_its_connection() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
-    let (renumber, told) = mpsc::channel(1);
-    let address = router(one.address, told).await;
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(Echo, String::new);
+    let (renumber, renumber_rx) = mpsc::channel(1);
+    let address = router(node_1.address, renumber_rx).await;
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(
         [(NodeId(1), address)].into(),
@@ -174,16 +178,16 @@ async fn a_client_whose_address_changes_keeps_its_connection() {
     assert!(call(&client).await);
     renumber.send(()).await.unwrap();
     assert!(call(&client).await);
-    assert_eq!(one.count(Counter::ClientsConnected), 1);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
 #[tokio::test]
 async fn the_hosts_file_of_the_system_is_enough() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
-    let local = host(&format!("localhost:{}", one.address.port()));
+    let local = host(&format!("localhost:{}", node_1.address.port()));
     let hosts = [(NodeId(1), local)].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     assert!(call(&client).await);
@@ -193,26 +197,29 @@ async fn the_hosts_file_of_the_system_is_enough() {
 async fn peers_find_each_other_by_name_and_again_after_a_move() {
     let ca = authority();
     let names = Names::default();
-    let named = |node: &Node| {
+    let use_host_names = |node: &Node| {
         node.endpoint.set_resolver(Arc::new(names.clone()));
         let hosts = [(NodeId(1), host("one:7")), (NodeId(2), host("two:7"))];
         node.endpoint.set_hosts(hosts.into());
     };
-    let (mut one, two) = (node(&ca, 1, 1), node(&ca, 2, 1));
+    let (mut node_1, node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
     // The name does not resolve yet, which must not delay the start.
-    named(&one);
-    named(&two);
-    names.set("one", &[one.address]);
-    names.set("two", &[two.address]);
-    one.connected_to(2).await;
+    use_host_names(&node_1);
+    use_host_names(&node_2);
+    names.set("one", &[node_1.address]);
+    names.set("two", &[node_2.address]);
+    node_1.connected_to(2).await;
 
-    two.endpoint.close().await;
-    assert_eq!(one.loses().await, NodeId(2));
-    let mut two = start(config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 2));
-    names.set("two", &[two.address]);
-    one.connected_to(2).await;
-    one.say(2, Message::Beat { number: 2 });
-    assert_eq!(two.hear().await, (NodeId(1), Message::Beat { number: 2 }));
+    node_2.endpoint.close().await;
+    assert_eq!(node_1.loses().await, NodeId(2));
+    let mut node_2 = start(config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 2));
+    names.set("two", &[node_2.address]);
+    node_1.connected_to(2).await;
+    node_1.say(2, Message::Beat { number: 2 });
+    assert_eq!(
+        node_2.hear().await,
+        (NodeId(1), Message::Beat { number: 2 })
+    );
 }
 
 /// The node with the lower ID cannot dial this one, which is behind a NAT.
@@ -221,26 +228,31 @@ fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace
     in_virtual_time(async {
         let ca = authority();
         let names = Names::default();
-        let young = |id| {
+        let start_short_lived = |id| {
             let mut settings = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
             // The replacement has a quarter of this time to be established.
             settings.limits.connection_age = Duration::from_secs(3);
             start(settings)
         };
-        let (mut one, two) = (young(1), young(2));
-        names.set("one", &[one.address]);
-        two.endpoint.set_resolver(Arc::new(names.clone()));
-        two.endpoint.set_hosts([(NodeId(1), host("one:7"))].into());
-        two.connected_to(1).await;
+        let (mut node_1, node_2) = (start_short_lived(1), start_short_lived(2));
+        names.set("one", &[node_1.address]);
+        node_2.endpoint.set_resolver(Arc::new(names.clone()));
+        node_2
+            .endpoint
+            .set_hosts([(NodeId(1), host("one:7"))].into());
+        node_2.connected_to(1).await;
         // Dialing port 0 fails immediately.
         names.set("one", &[([127, 0, 0, 1], 0).into()]);
         until("an attempt to replace it has failed", || {
-            two.count(Counter::HandshakeFailed) > 0
+            node_2.count(Counter::HandshakeFailed) > 0
         })
         .await;
-        names.set("one", &[one.address]);
-        until("it is replaced", || one.count(Counter::PeersConnected) >= 2).await;
-        assert!(one.lost.try_recv().is_err());
+        names.set("one", &[node_1.address]);
+        until("it is replaced", || {
+            node_1.count(Counter::PeersConnected) >= 2
+        })
+        .await;
+        assert!(node_1.lost.try_recv().is_err());
     });
 }
 
@@ -250,17 +262,19 @@ fn a_connection_that_only_one_side_can_make_outlives_a_failed_attempt_to_replace
 async fn a_node_that_is_down_is_not_a_failed_handshake_though_its_name_has_two_kinds_of_address() {
     let ca = authority();
     let names = Names::default();
-    let (_silent, silence) = nobody();
+    let (_silent, silence) = unresponsive_address();
     let of_ipv6 = (Ipv6Addr::LOCALHOST, silence.port()).into();
     names.set("two", &[of_ipv6, silence]);
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.handshake_deadline = Duration::from_millis(50);
-    let one = start(settings);
-    one.endpoint.set_resolver(Arc::new(names.clone()));
-    one.endpoint.set_hosts([(NodeId(2), host("two:7"))].into());
-    let asked = || names.asked.load(SeqCst);
-    until("it has tried twice and starts over", || asked() > 2).await;
-    assert_eq!(one.count(Counter::HandshakeFailed), 0);
+    let node_1 = start(settings);
+    node_1.endpoint.set_resolver(Arc::new(names.clone()));
+    node_1
+        .endpoint
+        .set_hosts([(NodeId(2), host("two:7"))].into());
+    let lookups = || names.lookups.load(SeqCst);
+    until("it has tried twice and starts over", || lookups() > 2).await;
+    assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }
 
 /// The first DNS query is lost and retried.
@@ -278,12 +292,12 @@ async fn a_client_waits_for_a_slow_name_server() {
         }
     }
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
-    client.set_resolver(Arc::new(Slow(one.address)));
+    client.set_resolver(Arc::new(Slow(node_1.address)));
     tokio::time::pause();
     client.inspect(NodeId(1), PATIENCE).await.unwrap();
 }
@@ -295,8 +309,8 @@ async fn a_call_to_a_node_whose_name_cannot_be_resolved_reports_it() {
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     client.set_resolver(Arc::new(Names::default()));
     let error = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
-    let why = "the host name one cannot be resolved: no such host";
-    assert!(error.to_string().contains(why), "{error}");
+    let reason = "the host name one cannot be resolved: no such host";
+    assert!(error.to_string().contains(reason), "{error}");
 }
 
 #[tokio::test]

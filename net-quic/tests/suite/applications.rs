@@ -77,7 +77,7 @@ async fn start(
 }
 
 /// A snapshot after each command.
-fn often() -> Limits {
+fn frequent_snapshots() -> Limits {
     Limits {
         snapshot_bytes: 1,
         ..Limits::default()
@@ -90,7 +90,7 @@ async fn a_node_whose_snapshots_panic_continues_without_them() {
     for placement in [Placement::Apart, Placement::Together] {
         let cluster = TestDir::new(1);
         let freeze = |_| -> Frozen { panic!("as the test wants it") };
-        let node = start(&cluster, placement, often(), freeze).await;
+        let node = start(&cluster, placement, frequent_snapshots(), freeze).await;
         let client = cluster.client().unwrap();
         let mut session = client.session(PATIENCE).await.unwrap();
         for count in 1..=3 {
@@ -98,8 +98,8 @@ async fn a_node_whose_snapshots_panic_continues_without_them() {
             until("it says so", || node.snapshots().not_kept >= count.into()).await;
         }
         let backup = node.backup(&cluster.scratch("backup")).await;
-        let why = backup.unwrap_err().to_string();
-        assert!(why.contains("snapshot panicked"), "{why}");
+        let reason = backup.unwrap_err().to_string();
+        assert!(reason.contains("snapshot panicked"), "{reason}");
         assert_eq!(session.call("count").await.unwrap()[..], [4]);
         assert_eq!(node.snapshots().kept, 0);
         node.shutdown().await.unwrap();
@@ -107,11 +107,11 @@ async fn a_node_whose_snapshots_panic_continues_without_them() {
 }
 
 /// Blocks on async code in each command, as the client of the `postgres` crate does.
-struct Waits {
+struct BlockingMachine {
     in_place: bool,
 }
 
-impl StateMachine for Waits {
+impl StateMachine for BlockingMachine {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
         let wait = || Handle::current().block_on(async { "waited".into() });
         match self.in_place {
@@ -139,7 +139,7 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime.worker_threads(threads).enable_all().build();
         runtime.unwrap().block_on(async {
-            let machine = Waits { in_place: true };
+            let machine = BlockingMachine { in_place: true };
             let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
             let client = cluster.client().unwrap();
             let mut session = client.session(PATIENCE).await.unwrap();
@@ -152,23 +152,23 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_that_blocks_a_tokio_thread_is_told_the_remedy() {
     let cluster = TestDir::new(1);
-    let machine = Waits { in_place: false };
+    let machine = BlockingMachine { in_place: false };
     let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
-    let asked = tokio::spawn(async move { session.call("wait").await });
-    let why = node.unwrap().wait().await.unwrap_err().to_string();
+    let call = tokio::spawn(async move { session.call("wait").await });
+    let reason = node.unwrap().wait().await.unwrap_err().to_string();
     assert!(
-        why.contains("inside `tokio::task::block_in_place`"),
-        "{why}"
+        reason.contains("inside `tokio::task::block_in_place`"),
+        "{reason}"
     );
-    asked.abort();
+    call.abort();
 }
 
 #[tokio::test]
 #[should_panic(expected = "node 3: the application panicked")]
 async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_continue() {
-    let machine = |_: &ClusterDir, node: NodeId| Waits {
+    let machine = |_: &ClusterDir, node: NodeId| BlockingMachine {
         in_place: node != NodeId(3),
     };
     let cluster = TestCluster::<Raft, _>::start(3, machine).await;
@@ -180,17 +180,17 @@ async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_co
 #[tokio::test]
 async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
     let is_fixed = AtomicBool::new(false);
-    let machine = move |_: &ClusterDir, _: NodeId| Waits {
+    let machine = move |_: &ClusterDir, _: NodeId| BlockingMachine {
         in_place: is_fixed.swap(true, Relaxed),
     };
     let mut cluster = TestCluster::<Raft, _>::start(1, machine).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
-    let asked = tokio::spawn(async move { session.call("wait").await });
-    let why = cluster.ended(NodeId(1)).await.unwrap_err().to_string();
-    assert!(why.contains("the application panicked"), "{why}");
+    let call = tokio::spawn(async move { session.call("wait").await });
+    let reason = cluster.ended(NodeId(1)).await.unwrap_err().to_string();
+    assert!(reason.contains("the application panicked"), "{reason}");
     cluster.run(NodeId(1)).await;
-    assert_eq!(asked.await.unwrap().unwrap(), "waited");
+    assert_eq!(call.await.unwrap().unwrap(), "waited");
 }
 
 /// A rolling upgrade must not proceed to the next node.
@@ -198,25 +198,25 @@ async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
 async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() {
     let cluster = TestDir::new(1);
     let empty = |_| -> Frozen { Box::new(iter::empty()) };
-    let node = start(&cluster, Placement::Apart, often(), empty).await;
+    let node = start(&cluster, Placement::Apart, frequent_snapshots(), empty).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     until("it has a snapshot", || node.snapshots().kept > 0).await;
     node.shutdown().await.unwrap();
 
-    let mut node = start(&cluster, Placement::Apart, often(), empty).await;
+    let mut node = start(&cluster, Placement::Apart, frequent_snapshots(), empty).await;
     assert_eq!(node.wait_until_ready().await, None);
-    let why = node.wait().await.unwrap_err().to_string();
-    assert!(why.contains("cannot be restored"), "{why}");
+    let reason = node.wait().await.unwrap_err().to_string();
+    assert!(reason.contains("cannot be restored"), "{reason}");
     // A service may poll instead of waiting.
     assert!(node.wait().now_or_never().is_some());
 }
 
 /// Yields chunks until the test drops the sender of `released`.
-fn endless(begun: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
+fn endless(started_tx: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
     Box::new(iter::from_fn(move || {
-        let _ = begun.send(());
+        let _ = started_tx.send(());
         let waited = released.recv_timeout(Duration::from_millis(1));
         (waited == Err(mpsc::RecvTimeoutError::Timeout)).then(|| Bytes::from_static(b"more"))
     }))
@@ -226,21 +226,21 @@ fn endless(begun: UnboundedSender<()>, released: mpsc::Receiver<()>) -> Frozen {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_is_being_written_ends_with_its_node() {
     let cluster = TestDir::new(1);
-    let (begun, mut begins) = unbounded_channel();
+    let (started_tx, mut started_rx) = unbounded_channel();
     let (release, released) = mpsc::channel();
-    let chunks = std::sync::Mutex::new(Some(endless(begun, released)));
+    let chunks = std::sync::Mutex::new(Some(endless(started_tx, released)));
     let freeze = move |_| {
         let chunks = chunks.lock().unwrap().take();
         chunks.unwrap_or_else(|| Box::new(iter::empty()))
     };
-    let node = start(&cluster, Placement::Apart, often(), freeze).await;
+    let node = start(&cluster, Placement::Apart, frequent_snapshots(), freeze).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
-    begins.recv().await.unwrap();
+    started_rx.recv().await.unwrap();
     node.shutdown().await.unwrap();
-    while begins.try_recv().is_ok() {}
-    assert_eq!(begins.try_recv(), Err(TryRecvError::Disconnected));
+    while started_rx.try_recv().is_ok() {}
+    assert_eq!(started_rx.try_recv(), Err(TryRecvError::Disconnected));
     let snapshots = cluster.data(NodeId(1)).join("snapshots");
     assert_eq!(fs::read_dir(snapshots).unwrap().count(), 0);
     drop(release);
@@ -261,15 +261,15 @@ async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
         sessions.push(client.session(PATIENCE).await.unwrap());
     }
     assert_eq!(sessions[0].call("count").await.unwrap()[..], [1]);
-    let kept = cluster.data(NodeId(1)).join("sessions");
-    until("the limit is kept", || kept.exists()).await;
+    let limit_file = cluster.data(NodeId(1)).join("sessions");
+    until("the limit is kept", || limit_file.exists()).await;
     node.shutdown().await.unwrap();
 
-    let fewer = Limits {
+    let lower_limit = Limits {
         sessions_max: 2,
         ..Limits::default()
     };
-    let node = start(fewer).await;
+    let node = start(lower_limit).await;
     assert_eq!(sessions[2].call("count").await.unwrap()[..], [2]);
     assert_eq!(sessions[0].call("count").await.unwrap()[..], [3]);
     node.shutdown().await.unwrap();
@@ -281,7 +281,7 @@ async fn a_clock_that_never_ticks_is_rejected() {
     let freeze = |_| -> Frozen { Box::new(iter::empty()) };
     let node = start(&cluster, Placement::Apart, Limits::default(), freeze).await;
     let rejected = node.keep_time(Duration::ZERO, |_| Bytes::new());
-    let why = rejected.unwrap_err().to_string();
-    assert!(why.contains("keep_time"), "{why}");
+    let reason = rejected.unwrap_err().to_string();
+    assert!(reason.contains("keep_time"), "{reason}");
     node.shutdown().await.unwrap();
 }

@@ -188,8 +188,8 @@ async fn recovers<A: LogProtocol<Options: Send>>() {
         |state| recovery::recover_with_state::<A, _>(&survivor, state, &new, &free_addresses(1));
     let foreign = state.copy();
     foreign.stored().owner = Some("another node".into());
-    for wrong in [Counter::default(), foreign] {
-        let error = recover(wrong).unwrap_err();
+    for wrong_state in [Counter::default(), foreign] {
+        let error = recover(wrong_state).unwrap_err();
         assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");
     }
 
@@ -255,8 +255,8 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
     let (mut cluster, state) = truncated::<Raft>().await;
     let call = async |cluster: &ClusterDir, sequence| {
         let client = cluster.client().unwrap();
-        let called = client.call(ClientId(7), Sequence(sequence), Bytes::new(), PATIENCE);
-        called.await.unwrap()
+        let pending_call = client.call(ClientId(7), Sequence(sequence), Bytes::new(), PATIENCE);
+        pending_call.await.unwrap()
     };
     call(cluster.dir(), 0).await;
     assert_eq!(call(cluster.dir(), 1).await, Answer::Done("11".into()));

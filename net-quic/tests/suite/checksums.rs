@@ -120,14 +120,14 @@ async fn periodic_comparisons_find_a_divergence_without_an_operator() {
     for node in NODES.map(|id| cluster.node(id)) {
         node.compare_checksums_every(Duration::from_millis(50));
     }
-    let shows = |value| {
+    let any_node_reports = |value| {
         let mut nodes = NODES.iter();
         nodes.any(|id| metric(cluster.node(*id), "state_diverged") == Some(value))
     };
-    until("a follower agrees with the leader", || shows(0)).await;
-    assert!(!shows(1));
+    until("a follower agrees with the leader", || any_node_reports(0)).await;
+    assert!(!any_node_reports(1));
     states[2].apply(Index(1), &put("planted"));
-    until("a follower differs from the leader", || shows(1)).await;
+    until("a follower differs from the leader", || any_node_reports(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

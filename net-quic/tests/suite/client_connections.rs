@@ -17,9 +17,9 @@ async fn a_rejected_client_learns_why() {
     let ca = authority();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.clients_of_one = 1;
-    let one = start(settings);
+    let node_1 = start(settings);
     let identity = ca.issue(Role::Client).unwrap();
-    let addresses = [(NodeId(1), one.address)];
+    let addresses = [(NodeId(1), node_1.address)];
     let connect = || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
     let (first, second) = (connect(), connect());
     let rejected = first.inspect(NodeId(1), PATIENCE).await.unwrap_err();
@@ -27,33 +27,33 @@ async fn a_rejected_client_learns_why() {
         rejected.to_string().contains("not serving yet"),
         "{rejected}"
     );
-    one.endpoint.serve(Echo, String::new);
+    node_1.endpoint.serve(Echo, String::new);
     first.inspect(NodeId(1), PATIENCE).await.unwrap();
     let rejected = second.inspect(NodeId(1), PATIENCE).await.unwrap_err();
-    let why = "too many clients with this certificate";
-    assert!(rejected.to_string().contains(why), "{rejected}");
+    let reason = "too many clients with this certificate";
+    assert!(rejected.to_string().contains(reason), "{rejected}");
 }
 
-/// Another node keeps redirecting it to the leader. It must back off and report the rejection,
-/// instead of making hundreds of handshakes and reporting that no leader is known.
+/// Another node keeps redirecting the client to the leader. The client must back off and report the
+/// rejection, instead of making hundreds of handshakes and reporting that no leader is known.
 #[test]
 fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
     in_virtual_time(async {
-        struct Follows;
-        impl Gateway for Follows {
+        struct FollowerGateway;
+        impl Gateway for FollowerGateway {
             async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
                 Answer::Refused(Refusal::NotLeader(Some(NodeId(3))))
             }
         }
         let ca = authority();
-        let one = start(config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1));
-        one.endpoint.serve(Follows, String::new);
+        let node_1 = start(config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1));
+        node_1.endpoint.serve(FollowerGateway, String::new);
         let mut settings = config(ca.issue(Role::Node(NodeId(3))).unwrap(), 3, 1);
         settings.limits.clients_of_one = 1;
-        let three = start(settings);
-        three.endpoint.serve(Echo, String::new);
+        let node_3 = start(settings);
+        node_3.endpoint.serve(Echo, String::new);
         let identity = ca.issue(Role::Client).unwrap();
-        let addresses = [(NodeId(1), one.address), (NodeId(3), three.address)];
+        let addresses = [(NodeId(1), node_1.address), (NodeId(3), node_3.address)];
         let connect =
             || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
         let (first, second) = (connect(), connect());
@@ -64,16 +64,16 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
             match call.await {
                 // The timeout expired while node 1 had the request.
                 Err(CallError::Timeout) => {}
-                ended => break ended.unwrap_err().to_string(),
+                result => break result.unwrap_err().to_string(),
             }
         };
         assert!(
             rejected.starts_with("node 3 cannot be reached"),
             "{rejected}"
         );
-        let why = "too many clients with this certificate";
-        assert!(rejected.contains(why), "{rejected}");
-        let handshakes = three.count(Counter::ClientsRefused);
+        let reason = "too many clients with this certificate";
+        assert!(rejected.contains(reason), "{rejected}");
+        let handshakes = node_3.count(Counter::ClientsRefused);
         assert!((1..40).contains(&handshakes), "{handshakes}");
     });
 }
@@ -93,16 +93,19 @@ fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
         let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
         // The node closes a connection at twice this age even with requests in flight.
         settings.limits.connection_age = Duration::from_secs(2);
-        let one = start(settings);
-        one.endpoint.serve(Slow, String::new);
+        let node_1 = start(settings);
+        node_1.endpoint.serve(Slow, String::new);
         let limits = Limits {
             connection_age: Duration::MAX,
             ..Limits::default()
         };
-        let (addresses, identity) = ([(NodeId(1), one.address)], ca.issue(Role::Client).unwrap());
+        let (addresses, identity) = (
+            [(NodeId(1), node_1.address)],
+            ca.issue(Role::Client).unwrap(),
+        );
         let client = Client::connect(addresses.into(), &identity, limits, None).unwrap();
         let since = tokio::time::Instant::now();
-        while one.count(Counter::ClientsConnected) < 2 {
+        while node_1.count(Counter::ClientsConnected) < 2 {
             assert!(since.elapsed() < PATIENCE, "it never ends");
             let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE);
             assert_eq!(call.await, Ok(Answer::Done(Bytes::new())));

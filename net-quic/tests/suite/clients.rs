@@ -22,7 +22,7 @@ use std::{
 };
 use tokio::{net::UdpSocket, runtime::Runtime, sync::Semaphore};
 
-const SHORT: Duration = Duration::from_millis(50);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
 fn serving(ca: &ClusterCa, id: u16) -> Node {
     let node = node(ca, id, 1);
@@ -39,26 +39,26 @@ fn done(sequence: u64, body: &[u8]) -> Answer {
 #[test]
 fn a_client_outlives_runtimes_that_only_use_it_and_names_the_end_of_its_own() {
     let [nodes, first, second, third] = [(); 4].map(|()| Runtime::new().unwrap());
-    let (_one, client) = {
+    let (_node_1, client) = {
         let ca = authority();
-        let one = nodes.block_on(async { serving(&ca, 1) });
-        let client = first.block_on(async { client(&ca, Role::Client, &[&one]) });
-        (one, client)
+        let node_1 = nodes.block_on(async { serving(&ca, 1) });
+        let client = first.block_on(async { client(&ca, Role::Client, &[&node_1]) });
+        (node_1, client)
     };
     let inspect = || client.inspect(NodeId(1), PATIENCE);
     second.block_on(inspect()).unwrap();
     drop(second);
     third.block_on(inspect()).unwrap();
     drop(first);
-    let why = third.block_on(inspect()).unwrap_err().to_string();
-    assert!(why.contains("create another client"), "{why}");
+    let reason = third.block_on(inspect()).unwrap_err().to_string();
+    assert!(reason.contains("create another client"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_response() {
     let ca = authority();
-    let one = serving(&ca, 1);
-    let client = client(&ca, Role::Client, &[&one]);
+    let node_1 = serving(&ca, 1);
+    let client = client(&ca, Role::Client, &[&node_1]);
     let mut callers = tokio::task::JoinSet::new();
     for caller in 0..4096u64 {
         let client = client.clone();
@@ -78,8 +78,8 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_respon
         });
     }
     callers.join_all().await;
-    assert_eq!(one.count(Counter::ClientsConnected), 1);
-    assert_eq!(one.count(Counter::Calls), 4 * 4096);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 1);
+    assert_eq!(node_1.count(Counter::Calls), 4 * 4096);
 }
 
 /// Relays packets between a client and `server`, and counts the client's.
@@ -87,13 +87,13 @@ async fn counting_relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let count = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&count);
+    let counter = Arc::clone(&count);
     tokio::spawn(async move {
         let (mut packet, mut client) = (vec![0; 65_536], server);
         while let Ok((length, from)) = socket.recv_from(&mut packet).await {
             if from != server {
                 client = from;
-                counted.fetch_add(1, SeqCst);
+                counter.fetch_add(1, SeqCst);
             }
             let to = if from == server { client } else { server };
             socket.send_to(&packet[..length], to).await.unwrap();
@@ -108,8 +108,8 @@ async fn callers_that_are_woken_together_share_their_packets() {
     const CALLERS: u64 = 200;
     const TURNS: u64 = 20;
     let ca = authority();
-    let one = serving(&ca, 1);
-    let (address, packets) = counting_relay(one.address).await;
+    let node_1 = serving(&ca, 1);
+    let (address, packets) = counting_relay(node_1.address).await;
     let identity = ca.issue(Role::Client).unwrap();
     let limits = Limits::default();
     let client = Client::connect([(NodeId(1), address)].into(), &identity, limits, None).unwrap();
@@ -133,21 +133,21 @@ async fn callers_that_are_woken_together_share_their_packets() {
 #[tokio::test]
 async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
     let ca = authority();
-    let one = serving(&ca, 1);
-    let client = client(&ca, Role::Client, &[&one]);
-    let call = |body: &'static [u8], patience| {
+    let node_1 = serving(&ca, 1);
+    let client = client(&ca, Role::Client, &[&node_1]);
+    let call = |body: &'static [u8], timeout| {
         client.call_at(
             NodeId(1),
             ClientId(1),
             Sequence(1),
             Bytes::from_static(body),
-            patience,
+            timeout,
         )
     };
     // Allow time for connecting.
     assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
-    let (never, other) = tokio::join!(call(b"never", SHORT), call(b"other", PATIENCE));
-    assert_eq!(never, Err(CallError::Timeout));
+    let (unanswered, other) = tokio::join!(call(b"never", SHORT_TIMEOUT), call(b"other", PATIENCE));
+    assert_eq!(unanswered, Err(CallError::Timeout));
     assert!(CallError::Timeout.is_unknown());
     assert_eq!(other, Ok(done(1, b"other")));
     assert_eq!(call(b"unknown", PATIENCE).await, Ok(Answer::Unknown));
@@ -156,8 +156,8 @@ async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
 #[tokio::test]
 async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     let ca = authority();
-    let (one, not_serving) = (serving(&ca, 1), node(&ca, 2, 1));
-    let client = client(&ca, Role::Client, &[&one, &not_serving]);
+    let (node_1, not_serving) = (serving(&ca, 1), node(&ca, 2, 1));
+    let client = client(&ca, Role::Client, &[&node_1, &not_serving]);
     let call = |node, body| client.call_at(node, ClientId(1), Sequence(1), body, PATIENCE);
     let error = call(NodeId(2), Bytes::new()).await.unwrap_err();
     assert!(
@@ -185,19 +185,19 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     );
 }
 
-/// As after a restart of the node.
+/// All clients reconnect simultaneously after a node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
     let ca = authority();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let mut settings = config(identity, 1, 1);
     settings.limits.handshakes_from_one = 2;
-    let one = start(settings);
-    one.endpoint.serve(Echo, String::new);
-    let mut crowd = tokio::task::JoinSet::new();
+    let node_1 = start(settings);
+    node_1.endpoint.serve(Echo, String::new);
+    let mut calls = tokio::task::JoinSet::new();
     for number in 0..40 {
-        let client = client(&ca, Role::Client, &[&one]);
-        crowd.spawn(async move {
+        let client = client(&ca, Role::Client, &[&node_1]);
+        calls.spawn(async move {
             let call = client.call_at(
                 NodeId(1),
                 ClientId(number),
@@ -208,8 +208,8 @@ async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
             assert_eq!(call.await, Ok(done(1, b"")));
         });
     }
-    crowd.join_all().await;
-    assert!(one.count(Counter::TurnedAway) > 0);
+    calls.join_all().await;
+    assert!(node_1.count(Counter::TurnedAway) > 0);
 }
 
 /// All processes of a service may share one certificate, whose connection slots the old connections
@@ -219,23 +219,23 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
     let ca = authority();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.clients_of_one = 1;
-    let one = start(settings);
-    one.endpoint.serve(Echo, String::new);
+    let node_1 = start(settings);
+    node_1.endpoint.serve(Echo, String::new);
     let limits = Limits {
         connection_age: Duration::from_millis(300),
         ..Limits::default()
     };
-    let (address, identity) = (one.address, ca.issue(Role::Client).unwrap());
+    let (address, identity) = (node_1.address, ca.issue(Role::Client).unwrap());
     let client = Client::connect([(NodeId(1), address)].into(), &identity, limits, None).unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
-    while one.count(Counter::ClientsConnected) < 3 {
+    while node_1.count(Counter::ClientsConnected) < 3 {
         session.call("as before").await.unwrap();
     }
     // The program gives the node another port.
     let (other, _) = counting_relay(address).await;
     client.set_address(NodeId(1), other);
     session.call("as before").await.unwrap();
-    assert_eq!(one.count(Counter::ClientsConnected), 4);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 4);
 }
 
 /// The other nodes would only redirect the client, and all its other callers, back to this one.
@@ -243,10 +243,10 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
 fn a_node_that_responds_to_others_is_not_left_because_one_call_is_slow() {
     in_virtual_time(async {
         let ca = authority();
-        let (one, two) = (serving(&ca, 1), serving(&ca, 2));
-        let client = client(&ca, Role::Client, &[&one, &two]);
-        let call = |body: &'static [u8], patience| {
-            client.call(ClientId(1), Sequence(1), Bytes::from_static(body), patience)
+        let (node_1, node_2) = (serving(&ca, 1), serving(&ca, 2));
+        let client = client(&ca, Role::Client, &[&node_1, &node_2]);
+        let call = |body: &'static [u8], timeout| {
+            client.call(ClientId(1), Sequence(1), Bytes::from_static(body), timeout)
         };
         assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
         let others = async {
@@ -255,15 +255,15 @@ fn a_node_that_responds_to_others_is_not_left_because_one_call_is_slow() {
             }
         };
         tokio::select! {
-            slow = call(b"never", 60 * SHORT) => assert_eq!(slow, Err(CallError::Timeout)),
+            slow = call(b"never", 60 * SHORT_TIMEOUT) => assert_eq!(slow, Err(CallError::Timeout)),
             () = others => {}
         }
         assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
-        assert_eq!(two.count(Counter::Calls), 0);
+        assert_eq!(node_2.count(Counter::Calls), 0);
         // No other caller gets a response either, so the node may be down.
-        assert_eq!(call(b"never", SHORT).await, Err(CallError::Timeout));
+        assert_eq!(call(b"never", SHORT_TIMEOUT).await, Err(CallError::Timeout));
         assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
-        assert_eq!(two.count(Counter::Calls), 1);
+        assert_eq!(node_2.count(Counter::Calls), 1);
     });
 }
 
@@ -283,21 +283,22 @@ fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
             }
         }
         let ca = authority();
-        let one = node(&ca, 1, 1);
-        one.endpoint
+        let node_1 = node(&ca, 1, 1);
+        node_1
+            .endpoint
             .serve(Forgetful(AtomicUsize::new(0)), String::new);
-        let client = client(&ca, Role::Client, &[&one]);
+        let client = client(&ca, Role::Client, &[&node_1]);
         let sessions = client.session_pool(Duration::from_secs(2));
-        let called = sessions.session().await.unwrap().call("a command").await;
+        let result = sessions.session().await.unwrap().call("a command").await;
         let rejected = SessionError::Refused(Refusal::NotLeader(None)).to_string();
-        assert_eq!(called.unwrap_err().to_string(), rejected);
+        assert_eq!(result.unwrap_err().to_string(), rejected);
     });
 }
 
 #[tokio::test]
 async fn a_hint_is_followed_to_the_node_that_leads() {
-    struct Leads(bool);
-    impl Gateway for Leads {
+    struct LeaderOrFollower(bool);
+    impl Gateway for LeaderOrFollower {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
             if self.0 {
                 done(sequence.0, &body)
@@ -308,8 +309,9 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
     }
     let ca = authority();
     let nodes = [1, 2, 3].map(|id| node(&ca, id, 1));
-    for (node, leads) in nodes.iter().zip([false, false, true]) {
-        node.endpoint.serve(Leads(leads), String::new);
+    for (node, is_leader) in nodes.iter().zip([false, false, true]) {
+        node.endpoint
+            .serve(LeaderOrFollower(is_leader), String::new);
     }
     let client = client(&ca, Role::Client, &[&nodes[0], &nodes[1], &nodes[2]]);
     for sequence in 1..=3 {
@@ -330,25 +332,34 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
         }
     }
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let gate = Arc::new(Semaphore::new(0));
-    one.endpoint.serve(Slow(Arc::clone(&gate)), String::new);
-    let client = client(&ca, Role::Client, &[&one]);
+    node_1.endpoint.serve(Slow(Arc::clone(&gate)), String::new);
+    let client = client(&ca, Role::Client, &[&node_1]);
     let caller = client.clone();
     let call = tokio::spawn(async move {
         caller
             .call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE)
             .await
     });
-    crate::cluster::until("the call has been taken", || one.count(Counter::Calls) == 1).await;
-    let closing = tokio::spawn(one.endpoint.close());
+    crate::cluster::until("the call has been taken", || {
+        node_1.count(Counter::Calls) == 1
+    })
+    .await;
+    let closing = tokio::spawn(node_1.endpoint.close());
     gate.add_permits(1);
     assert_eq!(call.await.unwrap(), Ok(done(1, b"")));
     closing.await.unwrap();
-    let late = client
-        .call_at(NodeId(1), ClientId(1), Sequence(2), Bytes::new(), SHORT)
+    let timed_out = client
+        .call_at(
+            NodeId(1),
+            ClientId(1),
+            Sequence(2),
+            Bytes::new(),
+            SHORT_TIMEOUT,
+        )
         .await;
-    assert!(!late.unwrap_err().is_unknown(), "no node is reachable");
+    assert!(!timed_out.unwrap_err().is_unknown(), "no node is reachable");
 }
 
 /// At the limit the node stops reading, so further requests wait at the client.
@@ -356,12 +367,12 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
 async fn calls_in_flight_on_one_connection_are_bounded() {
     struct Counting {
         now: AtomicUsize,
-        most: Arc<AtomicUsize>,
+        peak: Arc<AtomicUsize>,
     }
     impl Gateway for Counting {
         async fn call(&self, _: ClientId, sequence: Sequence, body: Bytes) -> Answer {
             let now = 1 + self.now.fetch_add(1, SeqCst);
-            self.most.fetch_max(now, SeqCst);
+            self.peak.fetch_max(now, SeqCst);
             for _ in 0..10 {
                 tokio::task::yield_now().await;
             }
@@ -373,14 +384,14 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
     let mut settings = config(identity, 1, 1);
     settings.limits.calls = 8;
-    let one = start(settings);
-    let most = Arc::new(AtomicUsize::new(0));
+    let node_1 = start(settings);
+    let peak = Arc::new(AtomicUsize::new(0));
     let gateway = Counting {
         now: AtomicUsize::new(0),
-        most: Arc::clone(&most),
+        peak: Arc::clone(&peak),
     };
-    one.endpoint.serve(gateway, String::new);
-    let client = client(&ca, Role::Client, &[&one]);
+    node_1.endpoint.serve(gateway, String::new);
+    let client = client(&ca, Role::Client, &[&node_1]);
     let mut callers = tokio::task::JoinSet::new();
     for sequence in 0..2000 {
         let client = client.clone();
@@ -392,7 +403,7 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
         });
     }
     callers.join_all().await;
-    assert_eq!(most.load(SeqCst), 8);
+    assert_eq!(peak.load(SeqCst), 8);
 }
 
 #[test]
@@ -404,20 +415,20 @@ fn an_operator_isolates_a_node_and_heals_it_again() {
         settings.link = Some(LinkControl::new(1));
         settings.limits.idle_timeout = Duration::from_secs(2);
         settings.limits.keep_alive = Duration::from_millis(400);
-        let (mut one, two) = (start(settings), node(&ca, 2, 1));
-        one.endpoint.serve(Echo, String::new);
-        crate::cluster::introduce(&[&one, &two]);
-        one.connected_to(2).await;
-        let operator = client(&ca, Role::Operator, &[&one]);
+        let (mut node_1, node_2) = (start(settings), node(&ca, 2, 1));
+        node_1.endpoint.serve(Echo, String::new);
+        crate::cluster::introduce(&[&node_1, &node_2]);
+        node_1.connected_to(2).await;
+        let operator = client(&ca, Role::Operator, &[&node_1]);
         operator.link(NodeId(1), "isolate", PATIENCE).await.unwrap();
-        assert_eq!(one.loses().await, NodeId(2));
+        assert_eq!(node_1.loses().await, NodeId(2));
         let error = operator
             .link(NodeId(1), "lag 2", PATIENCE)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("known are cut"), "{error}");
         operator.link(NodeId(1), "heal", PATIENCE).await.unwrap();
-        one.connected_to(2).await;
+        node_1.connected_to(2).await;
     });
 }
 
@@ -425,8 +436,8 @@ fn an_operator_isolates_a_node_and_heals_it_again() {
 #[tokio::test]
 async fn a_client_of_another_authority_reaches_no_node() {
     let (ca, other) = (authority(), ClusterCa::generate(CLUSTER).unwrap());
-    let one = serving(&ca, 1);
-    let client = client(&other, Role::Client, &[&one]);
+    let node_1 = serving(&ca, 1);
+    let client = client(&other, Role::Client, &[&node_1]);
     let error = client
         .call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE)
         .await;
@@ -437,9 +448,9 @@ async fn a_client_of_another_authority_reaches_no_node() {
 }
 
 /// Responds with the requested number of bytes.
-struct Bulky;
+struct LargeResponses;
 
-impl Gateway for Bulky {
+impl Gateway for LargeResponses {
     async fn call(&self, _: ClientId, _: Sequence, body: Bytes) -> Answer {
         let size = String::from_utf8(body.to_vec()).unwrap().parse().unwrap();
         Answer::Done(vec![7; size].into())
@@ -451,9 +462,9 @@ impl Gateway for Bulky {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Bulky, String::new);
-    let client = client(&ca, Role::Client, &[&one]);
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(LargeResponses, String::new);
+    let client = client(&ca, Role::Client, &[&node_1]);
     let call = |size: usize| {
         let body = size.to_string().into();
         let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), body, PATIENCE);
@@ -471,7 +482,7 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
     };
     let limit = 8 << 20;
     tokio::join!(call(40 << 20), call(limit), call(limit - 16), short);
-    assert_eq!(one.count(Counter::ClientsConnected), 1);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
 /// A client of wire version 1 gets *unknown* for an oversized response, and its connection stays
@@ -479,21 +490,27 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
 #[tokio::test]
 async fn an_old_client_is_told_unknown_where_a_response_is_too_long_for_it() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Bulky, String::new);
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(LargeResponses, String::new);
     let identity = ca.issue(Role::Client).unwrap();
     let limits = Limits {
         versions: 1..=1,
         ..Limits::default()
     };
-    let old = Client::connect([(NodeId(1), one.address)].into(), &identity, limits, None).unwrap();
+    let old = Client::connect(
+        [(NodeId(1), node_1.address)].into(),
+        &identity,
+        limits,
+        None,
+    )
+    .unwrap();
     let call = |size: usize| {
         let body = size.to_string().into();
         old.call_at(NodeId(1), ClientId(1), Sequence(1), body, PATIENCE)
     };
     assert_eq!(call(9 << 20).await, Ok(Answer::Unknown));
     assert!(matches!(call(7 << 20).await, Ok(Answer::Done(_))));
-    assert_eq!(one.count(Counter::ClientsConnected), 1);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
 /// `Duration::MAX` means never.
@@ -507,22 +524,22 @@ async fn connections_that_are_never_replaced_and_calls_that_never_end_are_possib
         keep_alive: Duration::MAX,
         ..Limits::default()
     };
-    let lasting = |id| {
+    let start_long_lived = |id| {
         let mut config = config(ca.issue(Role::Node(NodeId(id))).unwrap(), id, 1);
         config.limits = limits.clone();
         start(config)
     };
-    let (mut one, mut two) = (lasting(1), lasting(2));
-    crate::cluster::introduce(&[&one, &two]);
-    two.connected_to(1).await;
-    one.connected_to(2).await;
+    let (mut node_1, mut node_2) = (start_long_lived(1), start_long_lived(2));
+    crate::cluster::introduce(&[&node_1, &node_2]);
+    node_2.connected_to(1).await;
+    node_1.connected_to(2).await;
     let beat = crate::cluster::Message::Beat { number: 1 };
-    two.say(1, beat.clone());
-    assert_eq!(one.hear().await, (NodeId(2), beat));
+    node_2.say(1, beat.clone());
+    assert_eq!(node_1.hear().await, (NodeId(2), beat));
 
-    one.endpoint.serve(Echo, String::new);
+    node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
-    let addresses = [(NodeId(1), one.address)].into();
+    let addresses = [(NodeId(1), node_1.address)].into();
     let client = Client::connect(addresses, &identity, limits, None).unwrap();
     let calls = async {
         let mut session = client.session(Duration::MAX).await.unwrap();

@@ -28,7 +28,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Reissues the certificates of some roles.
 fn renew(cluster: &TestDir, names: &[&str], valid: Duration) {
     for name in names {
-        let file = |ending: &str| cluster.path().join(format!("{name}.{ending}"));
+        let file = |extension: &str| cluster.path().join(format!("{name}.{extension}"));
         cluster
             .authority()
             .renew(&file("pem"), &file("key"), valid)
@@ -89,14 +89,14 @@ fn an_existing_empty_directory_is_rejected_and_stays_empty() {
     let directory = TempDir::new().unwrap();
 
     let open = |dir: &Path| ClusterDir::open_or_create(dir, &free_addresses(1));
-    let why = open(directory.path()).unwrap_err().to_string();
-    assert!(why.contains("mount the disk"), "{why}");
+    let reason = open(directory.path()).unwrap_err().to_string();
+    assert!(reason.contains("mount the disk"), "{reason}");
     // A new file system has this directory.
     fs::create_dir(directory.path().join("lost+found")).unwrap();
-    let why = open(directory.path()).unwrap_err().to_string();
+    let reason = open(directory.path()).unwrap_err().to_string();
     assert!(
-        why.contains("name a directory that does not exist"),
-        "{why}"
+        reason.contains("name a directory that does not exist"),
+        "{reason}"
     );
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     open(&directory.path().join("cluster")).unwrap();
@@ -194,9 +194,9 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
     let cluster = TestDir::new(1);
     let old = ClusterCa::load(cluster.path()).unwrap();
     let started = cluster.start::<Raft, _>(NodeId(1), Count::default());
-    let _one = started.await.unwrap();
+    let _node_1 = started.await.unwrap();
     let renew = |valid| {
-        let file = |ending: &str| cluster.path().join(format!("operator.{ending}"));
+        let file = |extension: &str| cluster.path().join(format!("operator.{extension}"));
         old.renew(&file("pem"), &file("key"), valid).unwrap();
     };
     renew(20 * DAY);
@@ -216,19 +216,19 @@ fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
         let cluster = TestDir::new(2);
         let valid = Duration::from_secs(8);
         renew(&cluster, &["node-1", "node-2", "operator"], valid);
-        let ended = wall_clock() + valid + Duration::from_secs(1);
+        let expires_at = wall_clock() + valid + Duration::from_secs(1);
         // Hide the CA's key, so that the certificates are not renewed before the start.
-        let (key, away) = (cluster.path().join("ca.key"), cluster.path().join("away"));
-        fs::rename(&key, &away).unwrap();
+        let (key, moved_key) = (cluster.path().join("ca.key"), cluster.path().join("away"));
+        fs::rename(&key, &moved_key).unwrap();
         let settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
-        let one = cluster.start_with(settings, cluster.log_limits(), Count::default());
-        let _one = one.await.unwrap();
+        let node_1 = cluster.start_with(settings, cluster.log_limits(), Count::default());
+        let _node_1 = node_1.await.unwrap();
         let settings = cluster.host_settings(NodeId(2)).unwrap();
         let _two = cluster.start_host(settings).await.unwrap();
         let operator = cluster.operator().unwrap();
-        fs::rename(&away, &key).unwrap();
+        fs::rename(&moved_key, &key).unwrap();
         until("the first certificates have expired", || {
-            wall_clock() > ended
+            wall_clock() > expires_at
         })
         .await;
         for node in [1, 2] {
@@ -247,18 +247,18 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     for name in ["ca.pem", "operator.pem", "operator.key"] {
         fs::copy(file(name), file("stolen").join(name)).unwrap();
     }
-    let thief = ClusterDir::open_or_create(&file("stolen"), &addresses).unwrap();
+    let impostor = ClusterDir::open_or_create(&file("stolen"), &addresses).unwrap();
     let start = async || {
         let started = cluster.start::<Raft, _>(NodeId(1), Count::default());
         started.await.unwrap()
     };
-    let inspect = async |by: &ClusterDir| {
-        let operator = by.operator().unwrap();
+    let inspect = async |credentials: &ClusterDir| {
+        let operator = credentials.operator().unwrap();
         operator.inspect(NodeId(1), PATIENCE).await
     };
-    let one = start().await;
-    inspect(&thief).await.unwrap();
-    one.shutdown().await.unwrap();
+    let node_1 = start().await;
+    inspect(&impostor).await.unwrap();
+    node_1.shutdown().await.unwrap();
 
     let authority = ClusterCa::load(cluster.path()).unwrap();
     let old = cluster.identity(Role::Operator).unwrap();
@@ -268,14 +268,18 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     let new = authority.issue(Role::Operator).unwrap();
     new.save(&file("operator.pem"), &file("operator.key"))
         .unwrap();
-    let _one = start().await;
+    let _node_1 = start().await;
     inspect(&cluster).await.unwrap();
-    inspect(&thief).await.unwrap_err();
+    inspect(&impostor).await.unwrap_err();
 }
 
-fn settings_at<A: Runnable>(cluster: &ClusterDir, node: NodeId, at: SocketAddr) -> Settings<A> {
+fn settings_at<A: Runnable>(
+    cluster: &ClusterDir,
+    node: NodeId,
+    address: SocketAddr,
+) -> Settings<A> {
     let mut settings = cluster.settings(node).unwrap();
-    settings.listen = Some(at);
+    settings.listen = Some(address);
     settings
 }
 

@@ -9,10 +9,10 @@ use net_quic::Role;
 #[tokio::test]
 async fn two_peers_exchange_messages_of_every_class() {
     let ca = authority();
-    let (mut one, mut two) = (node(&ca, 1, 1), node(&ca, 2, 1));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    two.connected_to(1).await;
+    let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    node_2.connected_to(1).await;
     let payload = Bytes::from(vec![7; 300_000]);
     for message in [
         Message::Beat { number: 1 },
@@ -22,33 +22,34 @@ async fn two_peers_exchange_messages_of_every_class() {
         },
         Message::Chunk { payload },
     ] {
-        one.say(2, message.clone());
-        assert_eq!(two.hear().await, (NodeId(1), message.clone()));
-        two.say(1, message.clone());
-        assert_eq!(one.hear().await, (NodeId(2), message));
+        node_1.say(2, message.clone());
+        assert_eq!(node_2.hear().await, (NodeId(1), message.clone()));
+        node_2.say(1, message.clone());
+        assert_eq!(node_1.hear().await, (NodeId(2), message));
     }
 }
 
 #[tokio::test]
 async fn messages_of_one_class_keep_their_order() {
     let ca = authority();
-    let (mut one, mut two) = (node(&ca, 1, 1), node(&ca, 2, 1));
-    introduce(&[&one, &two]);
-    two.connected_to(1).await;
+    let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_2.connected_to(1).await;
     let sender = tokio::spawn(async move {
         for number in 0..20_000 {
             let payload = Bytes::from(vec![0; (number % 97) as usize]);
-            two.peers
+            node_2
+                .peers
                 .send(NodeId(1), Message::Entry { number, payload });
             if number % 10 == 9 {
-                two.peers.flush();
+                node_2.peers.flush();
                 tokio::task::yield_now().await;
             }
         }
-        two
+        node_2
     });
     for expected in 0..20_000 {
-        let (from, message) = one.hear().await;
+        let (from, message) = node_1.hear().await;
         assert_eq!(from, NodeId(2));
         assert!(matches!(message, Message::Entry { number, .. } if number == expected));
     }
@@ -58,9 +59,11 @@ async fn messages_of_one_class_keep_their_order() {
 #[tokio::test]
 async fn a_client_gets_a_response() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, || "{\"role\":\"leader\"}".into());
-    let client = client(&ca, Role::Client, &[&one]);
+    let node_1 = node(&ca, 1, 1);
+    node_1
+        .endpoint
+        .serve(Echo, || "{\"role\":\"leader\"}".into());
+    let client = client(&ca, Role::Client, &[&node_1]);
     let call = client.call_at(
         NodeId(1),
         ClientId(9),
@@ -68,8 +71,11 @@ async fn a_client_gets_a_response() {
         "hello".into(),
         PATIENCE,
     );
-    let answer = call.await.unwrap();
-    assert_eq!(answer, Answer::Done(b"\x05\0\0\0\0\0\0\0hello"[..].into()));
+    let response = call.await.unwrap();
+    assert_eq!(
+        response,
+        Answer::Done(b"\x05\0\0\0\0\0\0\0hello"[..].into())
+    );
     let text = client.inspect(NodeId(1), PATIENCE).await.unwrap();
     assert_eq!(text, "{\"role\":\"leader\"}");
 }

@@ -79,24 +79,27 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
     nodes
 }
 
-async fn is_kept_by<A: LogProtocol>() {
+async fn check_existing_data<A: LogProtocol>() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
-    let found = || recovery::found_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
-    let cluster = found().unwrap();
-    let again = found();
-    assert!(matches!(again, Err(RecoveryError::Exists(_))), "{again:?}");
-    let left = fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(left, 1, "only the cluster is left");
+    let bootstrap = || recovery::found_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
+    let cluster = bootstrap().unwrap();
+    let second_attempt = bootstrap();
+    assert!(
+        matches!(second_attempt, Err(RecoveryError::Exists(_))),
+        "{second_attempt:?}"
+    );
+    let remaining = fs::read_dir(directory.path()).unwrap().count();
+    assert_eq!(remaining, 1, "only the cluster is left");
 
     let mut nodes = start::<A>(&cluster, OLD).await;
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     session.call(OLD.to_le_bytes().to_vec()).await.unwrap();
     // No member has taken a snapshot yet, so this node receives the initial one.
-    let (late, address) = (Numbers::default(), free_addresses(1)[0]);
-    let joined = cluster.join::<A, _>(NodeId(4), address, late.clone(), PATIENCE);
+    let (joiner_state, address) = (Numbers::default(), free_addresses(1)[0]);
+    let joined = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), PATIENCE);
     nodes.push(joined.await.unwrap());
-    late.become_those_below(OLD + 1).await;
+    joiner_state.become_those_below(OLD + 1).await;
     for node in nodes {
         node.shutdown().await.unwrap();
     }
@@ -108,12 +111,12 @@ async fn is_kept_by<A: LogProtocol>() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn existing_data_reaches_nodes_of_raft_that_join_later_and_survives_restarts() {
-    is_kept_by::<Raft>().await;
+    check_existing_data::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn existing_data_reaches_nodes_of_multipaxos_that_join_later_and_survives_restarts() {
-    is_kept_by::<MultiPaxos>().await;
+    check_existing_data::<MultiPaxos>().await;
 }
 
 /// Models a database file, which survives a restart.
@@ -148,7 +151,7 @@ impl StateMachine for OnDisk {
     }
 }
 
-/// It would lack acknowledged commands until the log had been replayed.
+/// A state that was reset would lack acknowledged commands until the log had been replayed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
     let directory = TempDir::new().unwrap();
@@ -172,10 +175,10 @@ fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     let used = OnDisk::default();
     used.applied.store(7, SeqCst);
     let rejected = recovery::found_with::<Raft, _>(used, &dir, &free_addresses(1));
-    let why = rejected.unwrap_err().to_string();
+    let reason = rejected.unwrap_err().to_string();
     assert!(
-        why.contains("entry 7") && why.contains("`restore`"),
-        "{why}"
+        reason.contains("entry 7") && reason.contains("`restore`"),
+        "{reason}"
     );
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
@@ -199,10 +202,10 @@ async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
         // A rejected start must not make the next one succeed.
         for _ in 0..2 {
             let rejected = cluster.start::<Raft, _>(NodeId(1), used.clone()).await;
-            let why = net_quic::explain(&rejected.unwrap_err());
+            let reason = net_quic::explain(&rejected.unwrap_err());
             assert!(
-                why.contains("entries up to 7, but no node has run"),
-                "{why}"
+                reason.contains("entries up to 7, but no node has run"),
+                "{reason}"
             );
         }
         let node = cluster.start::<Raft, _>(NodeId(1), OnDisk::default()).await;

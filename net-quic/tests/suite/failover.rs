@@ -12,9 +12,9 @@ use net_quic::{Client, ClusterCa, Gateway, Limits, Role};
 use tokio::net::UdpSocket;
 
 /// Rejects every request.
-struct Rejects(Refusal);
+struct RejectingGateway(Refusal);
 
-impl Gateway for Rejects {
+impl Gateway for RejectingGateway {
     async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
         Answer::Refused(self.0)
     }
@@ -22,7 +22,7 @@ impl Gateway for Rejects {
 
 fn rejecting(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
     let node = node(ca, id, 1);
-    node.endpoint.serve(Rejects(refusal), String::new);
+    node.endpoint.serve(RejectingGateway(refusal), String::new);
     node
 }
 
@@ -30,12 +30,12 @@ fn rejecting(ca: &ClusterCa, id: u16, refusal: Refusal) -> Node {
 #[tokio::test]
 async fn a_node_that_is_down_hides_none_of_those_behind_it() {
     let ca = authority();
-    let [one, three] = [1, 3].map(|id| rejecting(&ca, id, Refusal::NotLeader(None)));
-    let two = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let four = node(&ca, 4, 1);
-    four.endpoint.serve(Echo, String::new);
-    let two = two.local_addr().unwrap();
-    let addresses = [one.address, two, three.address, four.address];
+    let [node_1, node_3] = [1, 3].map(|id| rejecting(&ca, id, Refusal::NotLeader(None)));
+    let node_2 = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let node_4 = node(&ca, 4, 1);
+    node_4.endpoint.serve(Echo, String::new);
+    let node_2 = node_2.local_addr().unwrap();
+    let addresses = [node_1.address, node_2, node_3.address, node_4.address];
     let addresses = (1..).map(NodeId).zip(addresses).collect();
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
@@ -47,17 +47,17 @@ async fn a_node_that_is_down_hides_none_of_those_behind_it() {
 #[tokio::test]
 async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     let ca = authority();
-    let (one, two) = (rejecting(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
-    two.endpoint.serve(Echo, String::new);
-    let client = client(&ca, Role::Client, &[&one, &two]);
+    let (node_1, node_2) = (rejecting(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
+    node_2.endpoint.serve(Echo, String::new);
+    let client = client(&ca, Role::Client, &[&node_1, &node_2]);
     client.session(PATIENCE).await.unwrap();
 }
 
 /// While a node does not read, requests queue at the client, and cancelling does not dequeue them.
 #[tokio::test]
 async fn abandoned_calls_use_bounded_memory() {
-    struct Hangs;
-    impl Gateway for Hangs {
+    struct HangingGateway;
+    impl Gateway for HangingGateway {
         async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
             std::future::pending().await
         }
@@ -65,16 +65,16 @@ async fn abandoned_calls_use_bounded_memory() {
     let ca = authority();
     let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
     settings.limits.calls = 1;
-    let one = start(settings);
-    one.endpoint.serve(Hangs, String::new);
-    let client = client(&ca, Role::Client, &[&one]);
+    let node_1 = start(settings);
+    node_1.endpoint.serve(HangingGateway, String::new);
+    let client = client(&ca, Role::Client, &[&node_1]);
     client.inspect(NodeId(1), PATIENCE).await.unwrap();
     let body = Bytes::from(vec![0; 1 << 20]);
     let call = || client.call_at(NodeId(1), ClientId(1), Sequence(1), body.clone(), PATIENCE);
     for number in 0..300 {
         // Each request is sent and immediately cancelled.
-        let answered = call().now_or_never();
-        assert!(answered.is_none() || number > 200, "{answered:?}");
+        let response = call().now_or_never();
+        assert!(response.is_none() || number > 200, "{response:?}");
     }
     assert_eq!(call().await, Ok(Answer::Refused(Refusal::Busy)));
 }

@@ -12,13 +12,13 @@ async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
     let directory = TempDir::new().unwrap();
     let ca = authority();
     ca.save(directory.path()).unwrap();
-    let again = ClusterCa::load(directory.path()).unwrap();
-    let mut one = node(&ca, 1, 1);
-    let mut two = node(&again, 2, 1);
-    crate::cluster::introduce(&[&one, &two]);
-    two.connected_to(1).await;
-    two.say(1, crate::cluster::Message::Beat { number: 1 });
-    assert_eq!(one.hear().await.0, NodeId(2));
+    let reloaded = ClusterCa::load(directory.path()).unwrap();
+    let mut node_1 = node(&ca, 1, 1);
+    let mut node_2 = node(&reloaded, 2, 1);
+    crate::cluster::introduce(&[&node_1, &node_2]);
+    node_2.connected_to(1).await;
+    node_2.say(1, crate::cluster::Message::Beat { number: 1 });
+    assert_eq!(node_1.hear().await.0, NodeId(2));
 }
 
 #[test]
@@ -79,11 +79,11 @@ fn a_key_never_reaches_a_log() {
 #[tokio::test]
 async fn a_port_in_use_is_named() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let mut settings = config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 1);
-    settings.address = one.address;
+    settings.address = node_1.address;
     let error = Endpoint::bind(settings).unwrap_err();
-    let port = format!("port {}", one.address.port());
+    let port = format!("port {}", node_1.address.port());
     assert!(error.to_string().contains(&port), "{error}");
 }
 

@@ -20,14 +20,14 @@ async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_needed_follower_catches_up_by_short_messages() {
     let cluster = TestDir::new(3);
-    let (one, two) = (start(&cluster, 1).await, start(&cluster, 2).await);
+    let (node_1, node_2) = (start(&cluster, 1).await, start(&cluster, 2).await);
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     // Two full appends.
     for _ in 0..64 {
         session.call(put(b"key", &[7; 32 << 10])).await.unwrap();
     }
-    two.shutdown().await.unwrap();
-    let three = start(&cluster, 3).await;
+    node_2.shutdown().await.unwrap();
+    let node_3 = start(&cluster, 3).await;
     session.call(put(b"key", b"last")).await.unwrap();
-    drop((one, three));
+    drop((node_1, node_3));
 }

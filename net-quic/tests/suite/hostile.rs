@@ -29,17 +29,20 @@ fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
 
 async fn call(client: &Client, number: u64) -> Answer {
     let body = b"hello".to_vec().into();
-    let called = client.call(ClientId(7), Sequence(number), body, PATIENCE);
-    called.await.expect("a response")
+    let call = client.call(ClientId(7), Sequence(number), body, PATIENCE);
+    call.await.expect("a response")
 }
 
 /// Checks that the node still works: an honest peer connects, and its messages arrive.
-async fn lives(ca: &ClusterCa, one: &mut Node) {
-    let mut two = node(ca, 2, 1);
-    introduce(&[one, &two]);
-    two.connected_to(1).await;
-    two.say(1, Message::Beat { number: 7 });
-    assert_eq!(one.hear().await, (NodeId(2), Message::Beat { number: 7 }));
+async fn assert_still_serves(ca: &ClusterCa, node_1: &mut Node) {
+    let mut node_2 = node(ca, 2, 1);
+    introduce(&[node_1, &node_2]);
+    node_2.connected_to(1).await;
+    node_2.say(1, Message::Beat { number: 7 });
+    assert_eq!(
+        node_1.hear().await,
+        (NodeId(2), Message::Beat { number: 7 })
+    );
 }
 
 /// A CA that issues deliberately invalid certificates.
@@ -84,7 +87,7 @@ impl Forger {
     }
 }
 
-const BOTH: [ExtendedKeyUsagePurpose; 2] = [
+const SERVER_AND_CLIENT_AUTH: [ExtendedKeyUsagePurpose; 2] = [
     ExtendedKeyUsagePurpose::ServerAuth,
     ExtendedKeyUsagePurpose::ClientAuth,
 ];
@@ -93,27 +96,42 @@ const BOTH: [ExtendedKeyUsagePurpose; 2] = [
 #[tokio::test]
 async fn a_certificate_that_proves_nothing_is_rejected() {
     let forger = Forger::new();
-    let one = start(config(forger.issue(1, &BOTH, true), 1, 1));
-    let good = forger.issue(2, &BOTH, true);
+    let node_1 = start(config(forger.issue(1, &SERVER_AND_CLIENT_AUTH, true), 1, 1));
+    let valid = forger.issue(2, &SERVER_AND_CLIENT_AUTH, true);
     let cases = [
-        ("signed by itself", forger.issue(2, &BOTH, false), true),
-        ("for servers only", forger.issue(2, &BOTH[..1], true), true),
-        ("none", forger.issue(2, &BOTH, true), false),
+        (
+            "signed by itself",
+            forger.issue(2, &SERVER_AND_CLIENT_AUTH, false),
+            true,
+        ),
+        (
+            "for servers only",
+            forger.issue(2, &SERVER_AND_CLIENT_AUTH[..1], true),
+            true,
+        ),
+        (
+            "none",
+            forger.issue(2, &SERVER_AND_CLIENT_AUTH, true),
+            false,
+        ),
     ];
-    for (rejected, (what, identity, shows)) in (1..).zip(cases) {
-        let dialling = hostile::config(&identity, shows, PEER, None).unwrap();
-        let dialled = raw::dial(one.address, 1, dialling).await;
+    for (rejected, (description, identity, presents_certificate)) in (1..).zip(cases) {
+        let client_config = hostile::config(&identity, presents_certificate, PEER, None).unwrap();
+        let dialled = raw::dial(node_1.address, 1, client_config).await;
         if let Ok(dialled) = dialled {
             // The dialer completes its handshake before the listener has verified the certificate.
             dialled.connection.closed().await;
         }
-        until(what, || one.count(Counter::HandshakeFailed) == rejected).await;
-        assert!(one.endpoint.connected().is_empty(), "{what}");
+        until(description, || {
+            node_1.count(Counter::HandshakeFailed) == rejected
+        })
+        .await;
+        assert!(node_1.endpoint.connected().is_empty(), "{description}");
     }
-    let dialled = raw::dial(one.address, 1, raw::config(&good, PEER, None));
+    let dialled = raw::dial(node_1.address, 1, raw::config(&valid, PEER, None));
     let dialled = dialled.await.unwrap();
     dialled.settle(&raw::hello(2, 1)).await.unwrap();
-    one.connected_to(2).await;
+    node_1.connected_to(2).await;
 }
 
 /// X9: revoking a certificate, without a restart, closes its connections immediately and fails its
@@ -121,41 +139,47 @@ async fn a_certificate_that_proves_nothing_is_rejected() {
 #[tokio::test]
 async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
     let ca = authority();
-    let own = node_identity(&ca, 1);
+    let own_identity = node_identity(&ca, 1);
     let stolen = node_identity(&ca, 2);
-    let one = start(config(own.clone(), 1, 1));
-    one.endpoint.serve(Echo, String::new);
-    let (thief, three) = (start(config(stolen.clone(), 2, 1)), node(&ca, 3, 1));
-    introduce(&[&one, &thief, &three]);
-    one.connected_to(2).await;
-    one.connected_to(3).await;
-    let lent = ca.issue(Role::Client).unwrap();
-    let addresses = [(NodeId(1), one.address)];
-    let customer =
-        Client::connect(addresses.into(), &lent, Limits::default(), None).expect("a free port");
-    call(&customer, 1).await;
+    let node_1 = start(config(own_identity.clone(), 1, 1));
+    node_1.endpoint.serve(Echo, String::new);
+    let (impostor, node_3) = (start(config(stolen.clone(), 2, 1)), node(&ca, 3, 1));
+    introduce(&[&node_1, &impostor, &node_3]);
+    node_1.connected_to(2).await;
+    node_1.connected_to(3).await;
+    let client_identity = ca.issue(Role::Client).unwrap();
+    let addresses = [(NodeId(1), node_1.address)];
+    let revoked_client =
+        Client::connect(addresses.into(), &client_identity, Limits::default(), None)
+            .expect("a free port");
+    call(&revoked_client, 1).await;
 
-    let list = ca.revoke(&[&stolen.chain()[0], &lent.chain()[0]]).unwrap();
-    one.endpoint.reload(&own.revoking(vec![list])).unwrap();
+    let list = ca
+        .revoke(&[&stolen.chain()[0], &client_identity.chain()[0]])
+        .unwrap();
+    node_1
+        .endpoint
+        .reload(&own_identity.revoking(vec![list]))
+        .unwrap();
     until("both are turned out", || {
-        one.count(Counter::CertificateRevoked) >= 2
+        node_1.count(Counter::CertificateRevoked) >= 2
     })
     .await;
     until("the thief is gone", || {
-        one.endpoint.connected() == [NodeId(3)]
+        node_1.endpoint.connected() == [NodeId(3)]
     })
     .await;
     // The revoked node keeps dialing or being dialed.
-    let before = one.count(Counter::CertificateRevoked);
-    let knocked = raw::dial(one.address, 1, raw::config(&stolen, PEER, None)).await;
-    if let Ok(knocked) = knocked {
-        knocked.connection.closed().await;
+    let before = node_1.count(Counter::CertificateRevoked);
+    let dialled = raw::dial(node_1.address, 1, raw::config(&stolen, PEER, None)).await;
+    if let Ok(dialled) = dialled {
+        dialled.connection.closed().await;
     }
     until("a handshake with it is rejected by name", || {
-        one.count(Counter::CertificateRevoked) > before
+        node_1.count(Counter::CertificateRevoked) > before
     })
     .await;
-    let called = customer
+    let pending_call = revoked_client
         .call(
             ClientId(7),
             Sequence(2),
@@ -164,10 +188,10 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
         )
         .await;
     assert!(
-        called.is_err(),
-        "a revoked client got a response: {called:?}"
+        pending_call.is_err(),
+        "a revoked client got a response: {pending_call:?}"
     );
-    assert_eq!(one.endpoint.connected(), [NodeId(3)]);
+    assert_eq!(node_1.endpoint.connected(), [NodeId(3)]);
 }
 
 /// X9: a revocation list applies only to certificates of the CA that signed it. Both CAs may be
@@ -177,12 +201,13 @@ async fn a_list_of_the_old_authority_revokes_no_certificate_of_the_new() {
     let (old, new) = (authority(), authority());
     let both = vec![old.certificate().clone(), new.certificate().clone()];
     let list = old.revoke(&[&node_identity(&old, 3).chain()[0]]).unwrap();
-    let with = |identity: Identity| identity.trusting(both.clone()).revoking(vec![list.clone()]);
-    let one = start(config(with(node_identity(&old, 1)), 1, 1));
-    let two = start(config(with(node_identity(&new, 2)), 2, 1));
-    introduce(&[&one, &two]);
-    two.connected_to(1).await;
-    assert_eq!(one.count(Counter::HandshakeFailed), 0);
+    let with_revocations =
+        |identity: Identity| identity.trusting(both.clone()).revoking(vec![list.clone()]);
+    let node_1 = start(config(with_revocations(node_identity(&old, 1)), 1, 1));
+    let node_2 = start(config(with_revocations(node_identity(&new, 2)), 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_2.connected_to(1).await;
+    assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }
 
 /// NW-08: the CA is rotated under continuous load without a failed request. Afterwards a
@@ -192,15 +217,21 @@ async fn nw_08_rotation_under_load_fails_no_request() {
     let (old, new) = (authority(), authority());
     let both = vec![old.certificate().clone(), new.certificate().clone()];
     // Only the clients replace connections. Otherwise a request in flight could be cut off.
-    let one = start(config(node_identity(&old, 1), 1, 1));
-    one.endpoint.serve(Echo, String::new);
+    let node_1 = start(config(node_identity(&old, 1), 1, 1));
+    node_1.endpoint.serve(Echo, String::new);
     let connect = |ca: &ClusterCa, trust: Vec<CertificateDer<'static>>| {
         let identity = ca.issue(Role::Client).unwrap().trusting(trust);
         let limits = Limits {
             connection_age: Duration::from_millis(300),
             ..Limits::default()
         };
-        Client::connect([(NodeId(1), one.address)].into(), &identity, limits, None).unwrap()
+        Client::connect(
+            [(NodeId(1), node_1.address)].into(),
+            &identity,
+            limits,
+            None,
+        )
+        .unwrap()
     };
     // Operators give both CAs first to clients, then to nodes. Then each gets a new certificate.
     let mut caller = connect(&old, both.clone());
@@ -211,9 +242,9 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         (&new, vec![new.certificate().clone()], None),
     ] {
         let identity = node_identity(authority, 1).trusting(trust);
-        one.endpoint.reload(&identity).unwrap();
-        let (settled, since) = (one.count(Counter::ClientsConnected), Instant::now());
-        while one.count(Counter::ClientsConnected) < settled + 2 {
+        node_1.endpoint.reload(&identity).unwrap();
+        let (connections_before, since) = (node_1.count(Counter::ClientsConnected), Instant::now());
+        while node_1.count(Counter::ClientsConnected) < connections_before + 2 {
             assert!(since.elapsed() < PATIENCE, "it is never replaced");
             number += 1;
             call(&caller, number).await;
@@ -222,11 +253,11 @@ async fn nw_08_rotation_under_load_fails_no_request() {
             caller = next;
         }
     }
-    let rejected = one.count(Counter::HandshakeFailed);
-    let late = old.issue(Role::Client).unwrap().trusting(both);
-    let _ = raw::dial(one.address, 1, raw::config(&late, CLIENT, None)).await;
+    let rejected = node_1.count(Counter::HandshakeFailed);
+    let late_client = old.issue(Role::Client).unwrap().trusting(both);
+    let _ = raw::dial(node_1.address, 1, raw::config(&late_client, CLIENT, None)).await;
     until("the old certificate is rejected", || {
-        one.count(Counter::HandshakeFailed) > rejected
+        node_1.count(Counter::HandshakeFailed) > rejected
     })
     .await;
     println!("{number} calls during two exchanges of authority, none failed");
@@ -236,14 +267,17 @@ async fn nw_08_rotation_under_load_fails_no_request() {
 #[tokio::test]
 async fn a_node_reports_the_lifetime_of_its_certificate() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let day = Duration::from_secs(24 * 3600);
-    let left = one.endpoint.certificate_expires();
-    assert!(left > 89 * day && left <= 90 * day, "{left:?}");
+    let remaining = node_1.endpoint.certificate_expires();
+    assert!(
+        remaining > 89 * day && remaining <= 90 * day,
+        "{remaining:?}"
+    );
     let now = std::time::SystemTime::now();
     let short = ca.issue_between(Role::Node(NodeId(1)), now - day, now + day);
-    one.endpoint.reload(&short.unwrap()).unwrap();
-    assert!(one.endpoint.certificate_expires() <= day);
+    node_1.endpoint.reload(&short.unwrap()).unwrap();
+    assert!(node_1.endpoint.certificate_expires() <= day);
 }
 
 /// Counts log lines.
@@ -272,24 +306,24 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
     let _logged = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _asked_too = tracing::Dispatch::new(Lines(Arc::clone(&lines)));
+    let _second_subscriber = tracing::Dispatch::new(Lines(Arc::clone(&lines)));
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
-    let lie = hostile::Hello {
+    let forged_hello = hostile::Hello {
         cluster: 1,
         ..raw::hello(2, 1)
     };
     let endpoint = hostile::socket().unwrap();
     for tries in 1..=40 {
-        let dialling = raw::config(&identity, PEER, None);
+        let client_config = raw::config(&identity, PEER, None);
         let to = (CLUSTER, NodeId(1));
-        let dialled = hostile::dial(endpoint.clone(), one.address, to, dialling).await;
+        let dialled = hostile::dial(endpoint.clone(), node_1.address, to, client_config).await;
         let dialled = dialled.unwrap();
-        let _streams = dialled.begin(&lie.frame()).await;
+        let _streams = dialled.begin(&forged_hello.frame()).await;
         dialled.connection.closed().await;
         until("it is counted", || {
-            one.count(Counter::WrongCluster) == tries
+            node_1.count(Counter::WrongCluster) == tries
         })
         .await;
     }
@@ -300,17 +334,17 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
 #[tokio::test]
 async fn random_packets_have_no_effect() {
     let ca = authority();
-    let mut one = node(&ca, 1, 1);
+    let mut node_1 = node(&ca, 1, 1);
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
     let mut noise = 0x9e37_79b9_u64;
     for length in (0..2000).map(|n| n * 37 % 1400) {
         let packet: Vec<u8> = (0..length)
-            .map(|at| {
+            .map(|index| {
                 noise ^= noise << 13;
                 noise ^= noise >> 7;
                 noise ^= noise << 17;
                 // Start a third of them with a long header, so that they are parsed further.
-                match (at, length % 3) {
+                match (index, length % 3) {
                     (0, 0) => 0xc0 | noise as u8,
                     (1..=3, 0) => 0,
                     (4, 0) => 1,
@@ -318,11 +352,11 @@ async fn random_packets_have_no_effect() {
                 }
             })
             .collect();
-        socket.send_to(&packet, one.address).unwrap();
+        socket.send_to(&packet, node_1.address).unwrap();
         tokio::task::yield_now().await;
     }
-    assert!(one.endpoint.connected().is_empty());
-    lives(&ca, &mut one).await;
+    assert!(node_1.endpoint.connected().is_empty());
+    assert_still_serves(&ca, &mut node_1).await;
 }
 
 /// X6, NW-05: handshakes above the limit are rejected or must validate their address. They leave no
@@ -334,31 +368,35 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
     settings.limits.handshakes_unvalidated = 4;
     settings.limits.handshakes = 8;
     settings.limits.handshake_deadline = Duration::from_millis(300);
-    let mut one = start(settings);
-    let stranger = authority().issue(Role::Node(NodeId(2))).unwrap();
-    let stranger = stranger.trusting(vec![ca.certificate().clone()]);
+    let mut node_1 = start(settings);
+    let foreign_identity = authority().issue(Role::Node(NodeId(2))).unwrap();
+    let foreign_identity = foreign_identity.trusting(vec![ca.certificate().clone()]);
     let silent = node_identity(&ca, 3);
     let mut flood = tokio::task::JoinSet::new();
     for number in 0..200 {
-        let identity = if number % 2 == 0 { &stranger } else { &silent };
-        let dialling = raw::config(identity, PEER, None);
-        let address = one.address;
+        let identity = if number % 2 == 0 {
+            &foreign_identity
+        } else {
+            &silent
+        };
+        let client_config = raw::config(identity, PEER, None);
+        let address = node_1.address;
         flood.spawn(async move {
-            let knock = async {
-                if let Ok(dialled) = raw::dial(address, 1, dialling).await {
+            let attempt = async {
+                if let Ok(dialled) = raw::dial(address, 1, client_config).await {
                     // Sends nothing until the node disconnects it.
                     dialled.connection.closed().await;
                 }
             };
             // Handshakes for which the node keeps no state may never get a reply.
-            let _ = tokio::time::timeout(Duration::from_secs(2), knock).await;
+            let _ = tokio::time::timeout(Duration::from_secs(2), attempt).await;
         });
     }
     flood.join_all().await;
-    let turned = one.count(Counter::Retried) + one.count(Counter::TurnedAway);
+    let turned_away = node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
     // Quinn drops further packets before the node sees them.
-    assert!(turned >= 8, "{turned} of 200 were held off");
-    lives(&ca, &mut one).await;
+    assert!(turned_away >= 8, "{turned_away} of 200 were held off");
+    assert_still_serves(&ca, &mut node_1).await;
 }
 
 /// X6, X8: one address fills its handshake quota and stalls. A client from another address is still
@@ -372,18 +410,19 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
     settings.limits.handshakes_from_one = 4;
     // Keep stalled handshakes from timing out.
     settings.limits.handshake_deadline = 10 * PATIENCE;
-    let one = start(settings);
-    one.endpoint.serve(Echo, String::new);
+    let node_1 = start(settings);
+    node_1.endpoint.serve(Echo, String::new);
     let silent = ca.issue(Role::Client).unwrap();
     let mut flood = tokio::task::JoinSet::new();
     for _ in 0..24 {
-        let dialling = raw::config(&silent, CLIENT, None);
-        let address = one.address;
+        let client_config = raw::config(&silent, CLIENT, None);
+        let address = node_1.address;
         flood.spawn(async move {
             let socket = hostile::socket_at(2).unwrap();
             loop {
                 let to = (CLUSTER, NodeId(1));
-                let dialled = hostile::dial(socket.clone(), address, to, dialling.clone()).await;
+                let dialled =
+                    hostile::dial(socket.clone(), address, to, client_config.clone()).await;
                 if let Ok(dialled) = dialled {
                     dialled.connection.closed().await;
                 }
@@ -391,15 +430,15 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
         });
     }
     until("most are turned away", || {
-        one.count(Counter::TurnedAway) >= 40
+        node_1.count(Counter::TurnedAway) >= 40
     })
     .await;
-    let honest = client(&ca, Role::Client, &[&one]);
+    let honest_client = client(&ca, Role::Client, &[&node_1]);
     for number in 0..20 {
-        call(&honest, number).await;
+        call(&honest_client, number).await;
     }
-    assert_eq!(one.count(Counter::HandshakeTimeout), 0);
-    assert_eq!(one.count(Counter::ClientsConnected), 1);
+    assert_eq!(node_1.count(Counter::HandshakeTimeout), 0);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
 /// X6: idle connections are kept up to the limit and rejected above it. An existing client is still
@@ -411,28 +450,28 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
     settings.limits.clients = 100;
     settings.limits.handshakes_unvalidated = 1000;
     settings.limits.handshakes = 1000;
-    let one = start(settings);
-    one.endpoint.serve(Echo, String::new);
-    let honest = client(&ca, Role::Client, &[&one]);
-    call(&honest, 1).await;
+    let node_1 = start(settings);
+    node_1.endpoint.serve(Echo, String::new);
+    let honest_client = client(&ca, Role::Client, &[&node_1]);
+    call(&honest_client, 1).await;
     let idle = ca.issue(Role::Client).unwrap();
-    let mut kept = Vec::new();
+    let mut connections = Vec::new();
     let endpoint = hostile::socket().unwrap();
     for _ in 0..150 {
-        let dialling = raw::config(&idle, CLIENT, None);
+        let client_config = raw::config(&idle, CLIENT, None);
         let to = (CLUSTER, NodeId(1));
-        let dialled = hostile::dial(endpoint.clone(), one.address, to, dialling).await;
+        let dialled = hostile::dial(endpoint.clone(), node_1.address, to, client_config).await;
         let dialled = dialled.unwrap();
         let _streams = dialled.begin(&raw::hello(0, 0).frame()).await.unwrap();
-        kept.push((dialled, _streams));
+        connections.push((dialled, _streams));
     }
     until("those above the limit are turned away", || {
-        one.count(Counter::TurnedAway) == 51
+        node_1.count(Counter::TurnedAway) == 51
     })
     .await;
-    assert_eq!(one.count(Counter::ClientsConnected), 100);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 100);
     for number in 2..100 {
-        call(&honest, number).await;
+        call(&honest_client, number).await;
     }
 }
 
@@ -443,33 +482,44 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.clients = 8;
     settings.limits.clients_of_one = 4;
-    let one = start(settings);
-    one.endpoint.serve(Echo, String::new);
-    let greedy = ca.issue(Role::Client).unwrap();
-    let mut kept = Vec::new();
+    let node_1 = start(settings);
+    node_1.endpoint.serve(Echo, String::new);
+    let greedy_identity = ca.issue(Role::Client).unwrap();
+    let mut connections = Vec::new();
     for _ in 0..20 {
-        let dialled = raw::dial(one.address, 1, raw::config(&greedy, CLIENT, None));
+        let dialled = raw::dial(
+            node_1.address,
+            1,
+            raw::config(&greedy_identity, CLIENT, None),
+        );
         let dialled = dialled.await.unwrap();
         let streams = dialled.begin(&raw::hello(0, 0).frame()).await.unwrap();
-        kept.push((dialled, streams));
+        connections.push((dialled, streams));
     }
     until("all others are turned away", || {
-        one.count(Counter::TurnedAway) == 16
+        node_1.count(Counter::TurnedAway) == 16
     })
     .await;
-    assert_eq!(one.count(Counter::ClientsRefused), 16);
-    let honest = client(&ca, Role::Client, &[&one]);
-    call(&honest, 1).await;
+    assert_eq!(node_1.count(Counter::ClientsRefused), 16);
+    let honest_client = client(&ca, Role::Client, &[&node_1]);
+    call(&honest_client, 1).await;
     // A released slot can be used again.
-    kept.clear();
+    connections.clear();
     until("one of its own is taken again", || {
-        one.count(Counter::ClientsConnected) == 5
+        node_1.count(Counter::ClientsConnected) == 5
     })
     .await;
-    let dialled = raw::dial(one.address, 1, raw::config(&greedy, CLIENT, None));
+    let dialled = raw::dial(
+        node_1.address,
+        1,
+        raw::config(&greedy_identity, CLIENT, None),
+    );
     let dialled = dialled.await.unwrap();
     dialled.settle(&raw::hello(0, 0)).await.unwrap();
-    until("it is let in", || one.count(Counter::ClientsConnected) == 6).await;
+    until("it is let in", || {
+        node_1.count(Counter::ClientsConnected) == 6
+    })
+    .await;
 }
 
 /// NW-05: unfinished streams are limited to three per connection, and one that never sends its
@@ -479,12 +529,12 @@ async fn streams_that_are_never_finished_are_bounded() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(200);
-    let mut one = start(settings);
+    let mut node_1 = start(settings);
     let identity = node_identity(&ca, 3);
-    let dialled = raw::dial(one.address, 1, raw::config(&identity, PEER, None));
+    let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None));
     let dialled = dialled.await.unwrap();
     let _hello = dialled.settle(&raw::hello(3, 1)).await.unwrap();
-    one.connected_to(3).await;
+    node_1.connected_to(3).await;
     let mut streams = Vec::new();
     for class in [1, 2] {
         let mut stream = dialled.connection.open_uni().await.unwrap();
@@ -492,14 +542,17 @@ async fn streams_that_are_never_finished_are_bounded() {
         streams.push(stream);
     }
     // The node learns of the third stream only implicitly, when a fourth is requested.
-    let mut mute = dialled.connection.open_uni().await.unwrap();
+    let mut silent_stream = dialled.connection.open_uni().await.unwrap();
     let fourth = tokio::time::timeout(Duration::from_millis(100), dialled.connection.open_uni());
     assert!(fourth.await.is_err(), "a fourth stream was let through");
-    mute.write_all(&[]).await.unwrap();
-    mute.reset(0u32.into()).unwrap();
+    silent_stream.write_all(&[]).await.unwrap();
+    silent_stream.reset(0u32.into()).unwrap();
     dialled.connection.closed().await;
-    until("the peer is gone", || one.endpoint.connected().is_empty()).await;
-    lives(&ca, &mut one).await;
+    until("the peer is gone", || {
+        node_1.endpoint.connected().is_empty()
+    })
+    .await;
+    assert_still_serves(&ca, &mut node_1).await;
 }
 
 /// RUSTSEC-2026-0339, -0340 and -0523 affect how connections are set up here, so the QUIC state
@@ -511,7 +564,7 @@ fn the_quic_library_is_not_older_than_its_advisories() {
         let numbers = version.split('.');
         numbers.map(|number| number.parse().unwrap()).collect()
     };
-    let between = |line: &str| {
+    let parse_version = |line: &str| {
         let (_, rest) = line.split_once("version = \"").unwrap();
         parts(rest.split_once('"').unwrap().0)
     };
@@ -519,9 +572,9 @@ fn the_quic_library_is_not_older_than_its_advisories() {
     let locked = lock
         .iter()
         .position(|line| *line == "name = \"quinn-proto\"");
-    let locked = between(lock[locked.unwrap() + 1]);
+    let locked = parse_version(lock[locked.unwrap() + 1]);
     let mut manifest = include_str!("../../../Cargo.toml").lines();
-    let required = between(
+    let required = parse_version(
         manifest
             .find(|line| line.starts_with("quinn-proto"))
             .unwrap(),

@@ -41,23 +41,26 @@ pub(crate) async fn knock(
 
 /// Checks that the attempt incremented `counter` and was closed, and that an honest node can still
 /// connect.
-async fn rejected(ca: &ClusterCa, one: &mut Node, knocked: Option<Raw>, counter: Counter) {
+async fn rejected(ca: &ClusterCa, node_1: &mut Node, dialled: Option<Raw>, counter: Counter) {
     until(&format!("{} is counted", counter.name()), || {
-        one.count(counter) == 1
+        node_1.count(counter) == 1
     })
     .await;
-    if let Some(raw) = knocked {
+    if let Some(raw) = dialled {
         raw.connection.closed().await;
     }
     assert!(
-        one.endpoint.connected().is_empty(),
+        node_1.endpoint.connected().is_empty(),
         "no connection was accepted"
     );
-    let mut two = node(ca, 2, 1);
-    introduce(&[one, &two]);
-    two.connected_to(1).await;
-    two.say(1, Message::Beat { number: 7 });
-    assert_eq!(one.hear().await, (NodeId(2), Message::Beat { number: 7 }));
+    let mut node_2 = node(ca, 2, 1);
+    introduce(&[node_1, &node_2]);
+    node_2.connected_to(1).await;
+    node_2.say(1, Message::Beat { number: 7 });
+    assert_eq!(
+        node_1.hear().await,
+        (NodeId(2), Message::Beat { number: 7 })
+    );
 }
 
 async fn check(
@@ -67,10 +70,10 @@ async fn check(
     counter: Counter,
 ) {
     let ca = authority();
-    let mut one = node(&ca, 1, 1);
+    let mut node_1 = node(&ca, 1, 1);
     let identity = identity(&ca);
-    let knocked = knock(&one, &identity, alpn, first).await;
-    rejected(&ca, &mut one, knocked, counter).await;
+    let dialled = knock(&node_1, &identity, alpn, first).await;
+    rejected(&ca, &mut node_1, dialled, counter).await;
 }
 
 /// X1.
@@ -140,14 +143,15 @@ async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
 #[tokio::test]
 async fn a_node_that_impersonates_another_is_sent_nothing() {
     let ca = authority();
-    let (one, three) = (node(&ca, 1, 1), node(&ca, 3, 1));
-    one.endpoint
-        .set_members([(NodeId(2), three.address)].into());
+    let (node_1, node_3) = (node(&ca, 1, 1), node(&ca, 3, 1));
+    node_1
+        .endpoint
+        .set_members([(NodeId(2), node_3.address)].into());
     until("the handshake fails", || {
-        one.count(Counter::HandshakeFailed) > 0
+        node_1.count(Counter::HandshakeFailed) > 0
     })
     .await;
-    assert!(one.endpoint.connected().is_empty() && three.endpoint.connected().is_empty());
+    assert!(node_1.endpoint.connected().is_empty() && node_3.endpoint.connected().is_empty());
 }
 
 /// X3.
@@ -208,10 +212,10 @@ async fn a_hello_of_another_cluster_is_rejected() {
 async fn a_certificate_of_another_cluster_is_rejected() {
     let (ca, other) = (authority(), ClusterCa::generate(ClusterId(5)).unwrap());
     let both = vec![ca.certificate().clone(), other.certificate().clone()];
-    let mut one = start(config(node_identity(&ca, 1).trusting(both.clone()), 1, 1));
-    let stranger = node_identity(&other, 2).trusting(both);
-    let knocked = knock(&one, &stranger, PEER, &raw::hello(2, 1).frame()).await;
-    rejected(&ca, &mut one, knocked, Counter::WrongCluster).await;
+    let mut node_1 = start(config(node_identity(&ca, 1).trusting(both.clone()), 1, 1));
+    let foreign_identity = node_identity(&other, 2).trusting(both);
+    let dialled = knock(&node_1, &foreign_identity, PEER, &raw::hello(2, 1).frame()).await;
+    rejected(&ca, &mut node_1, dialled, Counter::WrongCluster).await;
 }
 
 /// X4, NW-02.
@@ -285,17 +289,20 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
     ];
     for (bytes, counter) in cases {
         let ca = authority();
-        let one = node(&ca, 1, 1);
+        let node_1 = node(&ca, 1, 1);
         let identity = node_identity(&ca, 3);
-        let dialled = raw::dial(one.address, 1, raw::config(&identity, PEER, None))
+        let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
             .await
             .unwrap();
         let _hello = dialled.settle(&raw::hello(3, 1)).await.unwrap();
-        one.connected_to(3).await;
+        node_1.connected_to(3).await;
         let _stream = dialled.control(bytes).await.unwrap();
         dialled.connection.closed().await;
-        until("the peer is gone", || one.endpoint.connected().is_empty()).await;
-        assert_eq!(one.count(counter), 1, "{bytes:?}");
+        until("the peer is gone", || {
+            node_1.endpoint.connected().is_empty()
+        })
+        .await;
+        assert_eq!(node_1.count(counter), 1, "{bytes:?}");
     }
 }
 
@@ -305,9 +312,9 @@ async fn an_incomplete_frame_times_out() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(60);
-    let one = start(settings);
+    let node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let dialled = raw::dial(one.address, 1, raw::config(&identity, PEER, None))
+    let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
     let _hello = dialled.settle(&raw::hello(2, 1)).await.unwrap();
@@ -315,7 +322,7 @@ async fn an_incomplete_frame_times_out() {
     while stream.write_all(&[1]).await.is_ok() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    until("it is counted", || one.count(Counter::FrameTimeout) == 1).await;
+    until("it is counted", || node_1.count(Counter::FrameTimeout) == 1).await;
 }
 
 /// A large frame on a slow link takes many times the deadline, and still arrives.
@@ -324,9 +331,9 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.frame_deadline = Duration::from_millis(60);
-    let mut one = start(settings);
+    let mut node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let dialled = raw::dial(one.address, 1, raw::config(&identity, PEER, None))
+    let dialled = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
     let _hello = dialled.settle(&raw::hello(2, 1)).await.unwrap();
@@ -344,7 +351,7 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
         stream.write_all(piece).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(one.hear().await, (NodeId(2), sent));
+    assert_eq!(node_1.hear().await, (NodeId(2), sent));
 }
 
 /// X6: a connection that never sends a hello.
@@ -353,30 +360,30 @@ async fn a_connection_without_a_hello_is_closed() {
     let ca = authority();
     let mut settings = config(node_identity(&ca, 1), 1, 1);
     settings.limits.handshake_deadline = Duration::from_secs(2);
-    let mut one = start(settings);
+    let mut node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let silent = raw::dial(one.address, 1, raw::config(&identity, PEER, None))
+    let silent = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
         .await
         .unwrap();
-    rejected(&ca, &mut one, Some(silent), Counter::HandshakeTimeout).await;
+    rejected(&ca, &mut node_1, Some(silent), Counter::HandshakeTimeout).await;
 }
 
 /// X7, NW-07: a client that asks for session resumption and early data gets neither.
 #[tokio::test]
 async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
     let store = Arc::new(ClientSessionMemoryCache::new(32));
     let config = raw::config(&identity, PEER, Some(store));
-    let first = raw::dial(one.address, 1, config.clone()).await.unwrap();
+    let first = raw::dial(node_1.address, 1, config.clone()).await.unwrap();
     // The node's hello is sent after the handshake, so a ticket would have arrived before it.
     let _hello = first.settle(&raw::hello(2, 1)).await.unwrap();
     first.connection.close(0u32.into(), b"");
     let name = format!("n1.{CLUSTER}.consensus.invalid");
     let second = first
         .endpoint
-        .connect_with(config, one.address, &name)
+        .connect_with(config, node_1.address, &name)
         .unwrap();
     let Err(second) = second.into_0rtt() else {
         panic!("early data with a kept session")
@@ -395,54 +402,58 @@ async fn new_connections_validate_their_address_while_many_handshakes_are_pendin
     let ca = authority();
     let mut settings = config(node_identity(&ca, 2), 2, 1);
     settings.limits.handshakes_unvalidated = 0;
-    let (one, two) = (node(&ca, 1, 1), start(settings));
-    introduce(&[&one, &two]);
-    two.connected_to(1).await;
-    assert!(two.count(Counter::Retried) >= 1);
+    let (node_1, node_2) = (node(&ca, 1, 1), start(settings));
+    introduce(&[&node_1, &node_2]);
+    node_2.connected_to(1).await;
+    assert!(node_2.count(Counter::Retried) >= 1);
 }
 
 /// NW-03: once a later incarnation of node 2 is known, frames of the earlier one are dropped.
 #[tokio::test]
 async fn frames_of_an_earlier_run_are_dropped() {
     let ca = authority();
-    let mut one = node(&ca, 1, 1);
+    let mut node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
-    let address = one.address;
+    let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let (old, new) = (dial().await.unwrap(), dial().await.unwrap());
     let _old_hello = old.settle(&raw::hello(2, 4)).await.unwrap();
     let mut old_stream = old.control(&raw::beat(1)).await.unwrap();
-    assert_eq!(one.hear().await.1, Message::Beat { number: 1 });
+    assert_eq!(node_1.hear().await.1, Message::Beat { number: 1 });
 
     let _new_hello = new.settle(&raw::hello(2, 5)).await.unwrap();
     let _new_stream = new.control(&raw::beat(2)).await.unwrap();
-    assert_eq!(one.hear().await.1, Message::Beat { number: 2 });
+    assert_eq!(node_1.hear().await.1, Message::Beat { number: 2 });
     let _ = old_stream.write_all(&raw::beat(3)).await;
     old.connection.closed().await;
 
     // The earlier incarnation cannot reconnect either.
-    let late = dial().await.unwrap();
-    let (_send, _recv) = late.begin(&raw::hello(2, 4).frame()).await.unwrap();
-    late.connection.closed().await;
-    assert!(one.count(Counter::StaleBoot) >= 1);
+    let late_connection = dial().await.unwrap();
+    let (_send, _recv) = late_connection
+        .begin(&raw::hello(2, 4).frame())
+        .await
+        .unwrap();
+    late_connection.connection.closed().await;
+    assert!(node_1.count(Counter::StaleBoot) >= 1);
     let _ = new.control(&raw::beat(4)).await.unwrap();
-    assert!(one.inbox.try_recv().is_err(), "beat 3 was dropped");
+    assert!(node_1.inbox.try_recv().is_err(), "beat 3 was dropped");
 }
 
-/// Its machine was rolled back. After a few more starts its boot number would no longer show that.
+/// The node's machine was rolled back. After a few more starts, the boot number would no longer
+/// reveal the rollback.
 #[tokio::test]
 async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
-    let address = one.address;
+    let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let newest = dial().await.unwrap();
     let _hello = newest.settle(&raw::hello(2, 5)).await.unwrap();
-    one.connected_to(2).await;
+    node_1.connected_to(2).await;
     newest.connection.close(0u32.into(), b"");
     until("the newest run has ended", || {
-        one.endpoint.connected().is_empty()
+        node_1.endpoint.connected().is_empty()
     })
     .await;
 
@@ -451,27 +462,27 @@ async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
     let rejected = copy.connection.closed().await.to_string();
     assert!(rejected.contains("old copy of its data"), "{rejected}");
     assert!(rejected.contains("boot number is 4, but 5 was connected"));
-    assert_eq!(one.count(Counter::StaleBoot), 1);
+    assert_eq!(node_1.count(Counter::StaleBoot), 1);
 }
 
 /// A wiped node returns under its old ID.
 #[tokio::test]
 async fn another_disk_under_a_known_id_is_rejected() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
+    let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
-    let address = one.address;
+    let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let (old, wiped) = (dial().await.unwrap(), dial().await.unwrap());
     let _hello = old.settle(&raw::hello(2, 4)).await.unwrap();
-    one.connected_to(2).await;
+    node_1.connected_to(2).await;
     let hello = Hello {
         disk: 77,
         ..raw::hello(2, 9)
     };
     let _streams = wiped.begin(&hello.frame()).await.unwrap();
     wiped.connection.closed().await;
-    assert_eq!(one.count(Counter::OtherDisk), 1);
+    assert_eq!(node_1.count(Counter::OtherDisk), 1);
 }
 
 /// NW-10: node 2 dials node 1 before node 1 dials node 2. The tie-break keeps one connection, and
@@ -479,32 +490,35 @@ async fn another_disk_under_a_known_id_is_rejected() {
 #[tokio::test]
 async fn of_two_connections_the_one_of_the_lower_id_stays() {
     let ca = authority();
-    let (mut one, mut two) = (node(&ca, 1, 1), node(&ca, 2, 1));
+    let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
     let identity = node_identity(&ca, 2);
-    let address = one.address;
+    let address = node_1.address;
     let dial = || raw::dial(address, 1, raw::config(&identity, PEER, None));
     let higher = dial().await.unwrap();
     let _hello = higher.settle(&raw::hello(2, 1)).await.unwrap();
-    one.connected_to(2).await;
+    node_1.connected_to(2).await;
 
-    introduce(&[&one, &two]);
-    two.connected_to(1).await;
+    introduce(&[&node_1, &node_2]);
+    node_2.connected_to(1).await;
     higher.connection.closed().await;
-    assert_eq!(one.endpoint.connected(), [NodeId(2)]);
+    assert_eq!(node_1.endpoint.connected(), [NodeId(2)]);
 
     // In the opposite order, the new connection does not replace the established one.
-    let again = dial().await.unwrap();
-    let _streams = again.begin(&raw::hello(2, 1).frame()).await.unwrap();
-    again.connection.closed().await;
+    let second_connection = dial().await.unwrap();
+    let _streams = second_connection
+        .begin(&raw::hello(2, 1).frame())
+        .await
+        .unwrap();
+    second_connection.connection.closed().await;
 
     for number in 0..100 {
-        two.say(1, Message::Beat { number });
-        assert_eq!(one.hear().await.1, Message::Beat { number });
-        one.say(2, Message::Beat { number });
-        assert_eq!(two.hear().await.1, Message::Beat { number });
+        node_2.say(1, Message::Beat { number });
+        assert_eq!(node_1.hear().await.1, Message::Beat { number });
+        node_1.say(2, Message::Beat { number });
+        assert_eq!(node_2.hear().await.1, Message::Beat { number });
     }
     assert!(
-        one.lost.try_recv().is_err(),
+        node_1.lost.try_recv().is_err(),
         "the connection that counts was never lost"
     );
 }
@@ -514,19 +528,21 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
 fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
     in_virtual_time(async {
         let ca = authority();
-        let young = |id| {
+        let start_short_lived = |id| {
             let mut settings = config(node_identity(&ca, id), id, 1);
             // The replacement has a quarter of this time to be established.
             settings.limits.connection_age = Duration::from_secs(2);
             start(settings)
         };
-        let (mut one, two) = (young(1), young(2));
-        two.endpoint.set_members([(NodeId(1), one.address)].into());
+        let (mut node_1, node_2) = (start_short_lived(1), start_short_lived(2));
+        node_2
+            .endpoint
+            .set_members([(NodeId(1), node_1.address)].into());
         until("it was replaced twice", || {
-            one.count(Counter::PeersConnected) >= 3
+            node_1.count(Counter::PeersConnected) >= 3
         })
         .await;
-        assert!(one.lost.try_recv().is_err());
+        assert!(node_1.lost.try_recv().is_err());
     });
 }
 
@@ -534,9 +550,9 @@ fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
 #[tokio::test]
 async fn a_client_cannot_change_links() {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(Echo, String::new);
-    let client = client(&ca, Role::Client, &[&one]);
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(Echo, String::new);
+    let client = client(&ca, Role::Client, &[&node_1]);
     let error = client
         .link(NodeId(1), "isolate", PATIENCE)
         .await

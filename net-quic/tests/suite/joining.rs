@@ -49,8 +49,11 @@ fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
             cluster.join::<Raft, _>(NodeId(4), address, machine, timeout)
         };
         // No node is up yet. The next attempt finds the disk and the port free.
-        let alone = join().await;
-        assert!(matches!(alone, Err(JoinError::Manage { .. })), "{alone:?}");
+        let lone_join = join().await;
+        assert!(
+            matches!(lone_join, Err(JoinError::Manage { .. })),
+            "{lone_join:?}"
+        );
 
         let initial_members = [
             bootstrap(&cluster, 1).await,
@@ -96,17 +99,17 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
         let (machine, address) = (Everything::default(), addresses[usize::from(id) - 1]);
         cluster.join::<Raft, _>(NodeId(id), address, machine, PATIENCE)
     };
-    let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
-    let one = one.await.unwrap();
-    let two = join(2).await.unwrap();
+    let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+    let node_1 = node_1.await.unwrap();
+    let node_2 = join(2).await.unwrap();
     let operator = cluster.operator().unwrap();
-    made(|left| operator.remove(NodeId(1), left)).await;
-    stop(one).await;
+    made(|remaining| operator.remove(NodeId(1), remaining)).await;
+    stop(node_1).await;
 
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     session.call("first").await.unwrap();
-    let three = join(3).await.unwrap();
-    assert!(three.group().unwrap().is_voter(NodeId(3)));
+    let node_3 = join(3).await.unwrap();
+    assert!(node_3.group().unwrap().is_voter(NodeId(3)));
 
     // A machine that runs no node.
     let clients = cluster.scratch("clients");
@@ -118,7 +121,7 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     let cluster = cluster.with_contacts([(NodeId(2), addresses[1])]);
     let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
     session.call("second").await.unwrap();
-    drop((two, three));
+    drop((node_2, node_3));
 }
 
 /// Otherwise clients on other machines would dial its old address when it leads.
@@ -128,30 +131,33 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
         let cluster = TestDir::new(1);
         let addresses = [vec![cluster.address(NodeId(1))], free_addresses(3)].concat();
         let dir = cluster.path();
-        let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
-        let one = one.await.unwrap();
-        let two = NodeId(2);
-        let join = |address| cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
-        let named = || address_of(one.group().unwrap().member(two).unwrap());
+        let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+        let node_1 = node_1.await.unwrap();
+        let node_2 = NodeId(2);
+        let join =
+            |address| cluster.join::<Raft, _>(node_2, address, Everything::default(), PATIENCE);
+        let recorded_address = || address_of(node_1.group().unwrap().member(node_2).unwrap());
         stop(join(addresses[1]).await.unwrap()).await;
-        assert_eq!(named(), Some(addresses[1]));
+        assert_eq!(recorded_address(), Some(addresses[1]));
         stop(join(addresses[2]).await.unwrap()).await;
-        assert_eq!(named(), Some(addresses[2]));
+        assert_eq!(recorded_address(), Some(addresses[2]));
 
         // Without the operator's key it still runs at its new address, and the next call updates the
         // log.
-        let (key, away) = (dir.join("operator.key"), dir.join("away"));
-        fs::rename(&key, &away).unwrap();
+        let (key, moved_key) = (dir.join("operator.key"), dir.join("away"));
+        fs::rename(&key, &moved_key).unwrap();
         stop(join(addresses[3]).await.unwrap()).await;
-        let running = cluster.start::<Raft, _>(two, Everything::default()).await;
+        let running = cluster
+            .start::<Raft, _>(node_2, Everything::default())
+            .await;
         let running = running.unwrap();
         assert_eq!(running.address(), addresses[3]);
         stop(running).await;
-        assert_eq!(named(), Some(addresses[2]));
-        fs::rename(&away, &key).unwrap();
+        assert_eq!(recorded_address(), Some(addresses[2]));
+        fs::rename(&moved_key, &key).unwrap();
         let running = join(addresses[3]).await.unwrap();
-        assert_eq!(named(), Some(addresses[3]));
-        drop((one, running));
+        assert_eq!(recorded_address(), Some(addresses[3]));
+        drop((node_1, running));
     });
 }
 
@@ -192,7 +198,7 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
         assert_eq!(running.address(), address);
         stop(running).await;
 
-        // Its disk is lost, and a new one does not have its promises.
+        // Node 4 loses its disk, and a new disk does not have its promises.
         fs::remove_dir_all(cluster.data(four)).unwrap();
         for _ in 0..2 {
             let rejected = join(four, address, Duration::from_secs(5)).await;
@@ -212,13 +218,13 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
 
         // A node with a new ID replaces one whose disk is lost, even an initial member.
         let operator = cluster.operator().unwrap();
-        made(|left| operator.remove(four, left)).await;
+        made(|remaining| operator.remove(four, remaining)).await;
         let two = initial_members.remove(1);
-        let vacated = two.address();
+        let old_address = two.address();
         stop(two).await;
         fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
-        made(|left| operator.remove(NodeId(2), left)).await;
-        let five = join(NodeId(5), vacated, PATIENCE).await.unwrap();
+        made(|remaining| operator.remove(NodeId(2), remaining)).await;
+        let five = join(NodeId(5), old_address, PATIENCE).await.unwrap();
         stop(initial_members.remove(1)).await;
         session.call("second").await.unwrap();
         assert!(five.group().unwrap().is_voter(NodeId(5)));
@@ -230,10 +236,10 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
 #[tokio::test]
 async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() {
     let cluster = TestDir::new(1);
-    let one = NodeId(1);
-    fs::remove_dir_all(cluster.data(one)).unwrap();
+    let node_1 = NodeId(1);
+    fs::remove_dir_all(cluster.data(node_1)).unwrap();
     let joined = cluster.join::<Raft, _>(
-        one,
+        node_1,
         cluster.address(NodeId(1)),
         Everything::default(),
         PATIENCE,
@@ -243,10 +249,10 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
         matches!(rejected, Err(JoinError::Founder { .. })),
         "{rejected:?}"
     );
-    assert!(!cluster.data(one).exists());
+    assert!(!cluster.data(node_1).exists());
 }
 
-/// Its certificate is missing too, but issuing one would not help.
+/// The node's certificate is missing too, but issuing a certificate would not help.
 #[tokio::test]
 async fn a_node_that_is_started_before_it_has_joined_is_told_to_join() {
     let cluster = TestDir::new(1);
@@ -284,13 +290,13 @@ fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
         let cluster = TestDir::new(1);
         let address = free_addresses(1)[0];
         let dir = cluster.path();
-        let one = cluster.start::<Raft, _>(NodeId(1), Everything::default());
-        let one = one.await.unwrap();
-        let two = NodeId(2);
-        let join = || cluster.join::<Raft, _>(two, address, Everything::default(), PATIENCE);
+        let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
+        let node_1 = node_1.await.unwrap();
+        let node_2 = NodeId(2);
+        let join = || cluster.join::<Raft, _>(node_2, address, Everything::default(), PATIENCE);
         stop(join().await.unwrap()).await;
 
-        let (data, disk) = (cluster.data(two), dir.join("disk"));
+        let (data, disk) = (cluster.data(node_2), dir.join("disk"));
         fs::rename(&data, dir.join("away")).unwrap();
         symlink(disk.join("data-2"), &data).unwrap();
         let rejected = join().await;
@@ -306,6 +312,6 @@ fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
             fs::remove_file(dir.join(file)).unwrap();
         }
         let running = join().await.unwrap();
-        drop((one, running));
+        drop((node_1, running));
     });
 }

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The settings of a node behind an emulated link.
-fn over(ca: &ClusterCa, id: u16, link: &LinkControl) -> EndpointConfig {
+fn config_with_link(ca: &ClusterCa, id: u16, link: &LinkControl) -> EndpointConfig {
     let identity = ca.issue(Role::Node(NodeId(id))).unwrap();
     let mut settings = config(identity, id, 1);
     settings.link = Some(link.clone());
@@ -24,7 +24,7 @@ fn over(ca: &ClusterCa, id: u16, link: &LinkControl) -> EndpointConfig {
 }
 
 fn linked(ca: &ClusterCa, id: u16, link: &LinkControl) -> Node {
-    start(over(ca, id, link))
+    start(config_with_link(ca, id, link))
 }
 
 /// N1 to N4: packet faults never reach the protocol as lost, duplicated or reordered messages
@@ -33,20 +33,21 @@ fn linked(ca: &ClusterCa, id: u16, link: &LinkControl) -> Node {
 async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
     let ca = authority();
     let link = LinkControl::of_spec("delay=1ms,jitter=1ms,loss=5%,dup=20%,reorder=10%", 3).unwrap();
-    let (mut one, mut two) = (linked(&ca, 1, &link), node(&ca, 2, 1));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    two.connected_to(1).await;
+    let (mut node_1, mut node_2) = (linked(&ca, 1, &link), node(&ca, 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    node_2.connected_to(1).await;
     for number in 0..200 {
         let payload = Bytes::from(vec![number as u8; 1000]);
-        one.peers
+        node_1
+            .peers
             .send(NodeId(2), Message::Entry { number, payload });
         if number % 10 == 9 {
-            one.peers.flush();
+            node_1.peers.flush();
         }
     }
     for expected in 0..200 {
-        let (_, message) = two.hear().await;
+        let (_, message) = node_2.hear().await;
         assert!(matches!(message, Message::Entry { number, .. } if number == expected));
     }
 }
@@ -55,16 +56,16 @@ async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
 async fn a_delay_is_at_least_the_configured_one() {
     let ca = authority();
     let link = LinkControl::new(3);
-    let (mut one, mut two) = (linked(&ca, 1, &link), node(&ca, 2, 1));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    two.connected_to(1).await;
+    let (mut node_1, mut node_2) = (linked(&ca, 1, &link), node(&ca, 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    node_2.connected_to(1).await;
     link.command("delay 2 30ms").unwrap();
     for number in 0..3 {
-        let begun = Instant::now();
-        one.say(2, Message::Beat { number });
-        two.hear().await;
-        assert!(begun.elapsed() >= Duration::from_millis(30));
+        let started_at = Instant::now();
+        node_1.say(2, Message::Beat { number });
+        node_2.hear().await;
+        assert!(started_at.elapsed() >= Duration::from_millis(30));
     }
 }
 
@@ -85,30 +86,34 @@ fn a_cut_is_noticed_and_a_healed_link_is_used_again() {
 
 async fn cut_and_healed(ca: &ClusterCa, command: &str) {
     let link = LinkControl::new(3);
-    let mut settings = over(ca, 1, &link);
+    let mut settings = config_with_link(ca, 1, &link);
     settings.limits.idle_timeout = Duration::from_secs(2);
     settings.limits.keep_alive = Duration::from_millis(400);
-    let (mut one, mut two) = (start(settings), node(ca, 2, 1));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    two.connected_to(1).await;
+    let (mut node_1, mut node_2) = (start(settings), node(ca, 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    node_2.connected_to(1).await;
     link.command(command).unwrap();
-    assert_eq!(one.loses().await, NodeId(2), "{command}");
-    until("node 2 notices", || two.endpoint.connected().is_empty()).await;
-    two.say(1, Message::Beat { number: 1 });
-    assert!(two.count(Counter::DroppedUnreachable) >= 1);
+    assert_eq!(node_1.loses().await, NodeId(2), "{command}");
+    until("node 2 notices", || node_2.endpoint.connected().is_empty()).await;
+    node_2.say(1, Message::Beat { number: 1 });
+    assert!(node_2.count(Counter::DroppedUnreachable) >= 1);
     link.command("heal").unwrap();
-    one.connected_to(2).await;
-    two.connected_to(1).await;
-    two.say(1, Message::Beat { number: 2 });
-    assert_eq!(one.hear().await.1, Message::Beat { number: 2 }, "{command}");
+    node_1.connected_to(2).await;
+    node_2.connected_to(1).await;
+    node_2.say(1, Message::Beat { number: 2 });
+    assert_eq!(
+        node_1.hear().await.1,
+        Message::Beat { number: 2 },
+        "{command}"
+    );
 }
 
 /// Accepts heartbeats, but blocks forever on the first entry.
 #[derive(Clone)]
-struct Stuck(Arc<AtomicU64>);
+struct StuckInbound(Arc<AtomicU64>);
 
-impl Inbound<Message> for Stuck {
+impl Inbound<Message> for StuckInbound {
     async fn receive(&self, _: NodeId, message: Message, _bytes: usize) {
         match message {
             Message::Beat { .. } => drop(self.0.fetch_add(1, SeqCst)),
@@ -129,16 +134,17 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
         settings.limits.stream_receive_window = 1 << 20;
         settings
     };
-    let mut one = start(settings(1));
+    let mut node_1 = start(settings(1));
     let stuck = Endpoint::bind(settings(2)).unwrap();
     let beats = Arc::new(AtomicU64::new(0));
-    let _peers = stuck.peers(GROUP, Stuck(Arc::clone(&beats)));
-    one.endpoint
+    let _peers = stuck.peers(GROUP, StuckInbound(Arc::clone(&beats)));
+    node_1
+        .endpoint
         .set_members([(NodeId(2), stuck.local_address().unwrap())].into());
-    one.connected_to(2).await;
+    node_1.connected_to(2).await;
     let payload = Bytes::from(vec![1; 64 << 10]);
     for number in 0..200 {
-        one.say(
+        node_1.say(
             2,
             Message::Entry {
                 number,
@@ -148,12 +154,12 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
         tokio::task::yield_now().await;
     }
     assert!(
-        one.count(Counter::DroppedFull) > 100,
+        node_1.count(Counter::DroppedFull) > 100,
         "{:?}",
-        one.endpoint.stats()
+        node_1.endpoint.stats()
     );
     for number in 0..10 {
-        one.say(2, Message::Beat { number });
+        node_1.say(2, Message::Beat { number });
     }
     until("the beats have passed", || beats.load(SeqCst) == 10).await;
 }
@@ -169,20 +175,21 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
         (of_paxos.inflight_bytes_max, of_paxos.append_bytes_max),
     ] {
         let ca = authority();
-        let (mut one, mut two) = (node(&ca, 1, 1), node(&ca, 2, 1));
-        introduce(&[&one, &two]);
-        one.connected_to(2).await;
-        two.connected_to(1).await;
+        let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
+        introduce(&[&node_1, &node_2]);
+        node_1.connected_to(2).await;
+        node_2.connected_to(1).await;
         let payload = Bytes::from(vec![1; longest]);
         // A message is sent while the window is not full, so the last one may exceed it.
         for number in 0..=(window / longest) as u64 {
             let payload = payload.clone();
-            one.peers
+            node_1
+                .peers
                 .send(NodeId(2), Message::Entry { number, payload });
         }
-        one.peers.flush();
-        assert_eq!(one.count(Counter::DroppedFull), 0);
-        let (_, first) = two.hear().await;
+        node_1.peers.flush();
+        assert_eq!(node_1.count(Counter::DroppedFull), 0);
+        let (_, first) = node_2.hear().await;
         assert!(matches!(first, Message::Entry { number: 0, .. }));
     }
 }
@@ -190,12 +197,12 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
 /// Stops reading a connection until its replacement is established. Counts the large entries that
 /// still arrive.
 #[derive(Clone)]
-struct Behind {
+struct LaggingInbound {
     sender: Arc<Stats>,
     long: Arc<AtomicU64>,
 }
 
-impl Inbound<Message> for Behind {
+impl Inbound<Message> for LaggingInbound {
     async fn receive(&self, _: NodeId, message: Message, _bytes: usize) {
         let Message::Entry { number, payload } = message else {
             return;
@@ -219,36 +226,37 @@ async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_who
         settings.limits.stream_receive_window = 64 << 10;
         settings
     };
-    let mut young = settings(1);
-    young.limits.connection_age = Duration::from_secs(1);
-    let mut one = start(young);
-    let two = Endpoint::bind(settings(2)).unwrap();
+    let mut short_lived = settings(1);
+    short_lived.limits.connection_age = Duration::from_secs(1);
+    let mut node_1 = start(short_lived);
+    let node_2 = Endpoint::bind(settings(2)).unwrap();
     let long = Arc::new(AtomicU64::new(0));
-    let sender = one.endpoint.stats();
-    let _peers = two.peers(
+    let sender = node_1.endpoint.stats();
+    let _peers = node_2.peers(
         GROUP,
-        Behind {
+        LaggingInbound {
             sender,
             long: Arc::clone(&long),
         },
     );
-    one.endpoint
-        .set_members([(NodeId(2), two.local_address().unwrap())].into());
+    node_1
+        .endpoint
+        .set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let mut connections = 0;
     until("a long message has arrived", || {
-        let now = one.count(Counter::PeersConnected);
+        let now = node_1.count(Counter::PeersConnected);
         if now > connections {
             connections = now;
             // The first message blocks the reader, and the second exceeds the stream's window.
             for payload in [Bytes::new(), vec![1; 256 << 10].into()] {
                 let number = connections;
-                one.say(2, Message::Entry { number, payload });
+                node_1.say(2, Message::Entry { number, payload });
             }
         }
         long.load(SeqCst) > 0
     })
     .await;
-    assert_eq!(two.stats().count(Counter::Undecodable), 0);
+    assert_eq!(node_2.stats().count(Counter::Undecodable), 0);
 }
 
 /// P9: a message that the peer's wire version does not support is not sent.
@@ -278,17 +286,17 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
     let ca = authority();
     let mut settings = config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 1);
     settings.limits.frame_bytes_max = 1000;
-    let (mut one, mut two) = (node(&ca, 1, 1), start(settings));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    one.say(
+    let (mut node_1, mut node_2) = (node(&ca, 1, 1), start(settings));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    node_1.say(
         2,
         Message::Entry {
             number: 1,
             payload: vec![0; 1001].into(),
         },
     );
-    one.say(
+    node_1.say(
         2,
         Message::Entry {
             number: 2,
@@ -296,10 +304,10 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
         },
     );
     assert!(matches!(
-        two.hear().await.1,
+        node_2.hear().await.1,
         Message::Entry { number: 2, .. }
     ));
-    assert_eq!(one.count(Counter::DroppedOversize), 1);
+    assert_eq!(node_1.count(Counter::DroppedOversize), 1);
 }
 
 /// The bytes that a peer accepts without reading are the most that a long link carries per round
@@ -315,7 +323,7 @@ fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
         };
         let mut sender = start(settings(1));
         let stalled = Endpoint::bind(settings(2)).unwrap();
-        let _peers = stalled.peers(GROUP, Stuck(Arc::default()));
+        let _peers = stalled.peers(GROUP, StuckInbound(Arc::default()));
         sender
             .endpoint
             .set_members([(NodeId(2), stalled.local_address().unwrap())].into());

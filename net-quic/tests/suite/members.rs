@@ -9,16 +9,16 @@ use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_reports_members_that_join_and_its_own_shutdown() {
-    let (one, four) = (NodeId(1), NodeId(4));
+    let (node_1, node_4) = (NodeId(1), NodeId(4));
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Everything::default()).await;
-    let mut changes = cluster.node(one).group_changes();
+    let mut changes = cluster.node(node_1).group_changes();
     let (dir, address) = (cluster.dir().clone(), free_addresses(1)[0]);
-    let joining = dir.join::<Raft, _>(four, address, Everything::default(), PATIENCE);
+    let joining = dir.join::<Raft, _>(node_4, address, Everything::default(), PATIENCE);
     let _joined = joining.await.unwrap();
     let votes = async {
         loop {
             let group = changes.borrow_and_update().clone();
-            if group.is_some_and(|group| group.is_voter(four)) {
+            if group.is_some_and(|group| group.is_voter(node_4)) {
                 return;
             }
             changes.changed().await.unwrap();
@@ -26,7 +26,7 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     };
     timeout(PATIENCE, votes).await.expect("it hears of node 4");
 
-    cluster.stop(one).await;
-    let ends = async { while changes.changed().await.is_ok() {} };
-    timeout(PATIENCE, ends).await.expect("it has ended");
+    cluster.stop(node_1).await;
+    let closed = async { while changes.changed().await.is_ok() {} };
+    timeout(PATIENCE, closed).await.expect("it has ended");
 }

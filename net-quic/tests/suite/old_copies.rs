@@ -103,8 +103,8 @@ impl Nodes {
         let error = timeout(PATIENCE, node.wait()).await.unwrap().unwrap_err();
         assert!(node.readiness().is_err());
         let restart = self.start_copy(copy).await.unwrap_err();
-        for later in [restart, node::check_not_old_copy(copy).unwrap_err()] {
-            assert_eq!(later.to_string(), error.to_string());
+        for later_error in [restart, node::check_not_old_copy(copy).unwrap_err()] {
+            assert_eq!(later_error.to_string(), error.to_string());
         }
         match error {
             NodeError::Disk(DiskFailure::OldCopy { evidence, .. }) => evidence,
@@ -272,8 +272,8 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
         let disk = hosts.replicas[&(3, 7)].disk();
         let member = member(NodeId(3), disk, hosts.addresses[&NodeId(3)]);
         let group = hosts.client(Role::Operator).group(removed);
-        made(|left| group.readmit(member.clone(), left)).await;
-        made(|left| group.promote(NodeId(3), left)).await;
+        made(|remaining| group.readmit(member.clone(), remaining)).await;
+        made(|remaining| group.promote(NodeId(3), remaining)).await;
         hosts.stop(3).await;
         hosts.start_host(3).await;
         hosts.try_start(3, joining()).await.unwrap();

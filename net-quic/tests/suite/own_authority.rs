@@ -24,17 +24,17 @@ struct Authority {
 
 impl Authority {
     fn new() -> Self {
-        let [(root, root_key), (own, key)] = ["root", "intermediate"].map(|name| {
+        let [(root, root_key), (intermediate, key)] = ["root", "intermediate"].map(|name| {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             (params, KeyPair::generate().unwrap())
         });
-        let signed = own.signed_by(&key, &Issuer::from_params(&root, &root_key));
+        let signed = intermediate.signed_by(&key, &Issuer::from_params(&root, &root_key));
         Self {
             root: root.self_signed(&root_key).unwrap().pem(),
             intermediate: signed.unwrap().pem(),
-            issuer: Issuer::new(own, key),
+            issuer: Issuer::new(intermediate, key),
         }
     }
 

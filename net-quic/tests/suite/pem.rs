@@ -59,7 +59,7 @@ impl Credentials {
 /// Valid ways to save two blocks in one file.
 fn readable(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
     let both = format!("{first}{second}");
-    let wide = |unit: fn(u16) -> [u8; 2]| {
+    let utf16 = |unit: fn(u16) -> [u8; 2]| {
         let units = std::iter::once(0xfeff).chain(both.encode_utf16());
         units.flat_map(unit).collect::<Vec<u8>>()
     };
@@ -89,8 +89,8 @@ fn readable(first: &str, second: &str) -> Vec<(&'static str, Vec<u8>)> {
             "remarks",
             format!("old: until May\n{first}\n# ---- new ----\n{second}").into(),
         ),
-        ("Notepad's Unicode", wide(u16::to_le_bytes)),
-        ("Unicode, big end first", wide(u16::to_be_bytes)),
+        ("Notepad's Unicode", utf16(u16::to_le_bytes)),
+        ("Unicode, big end first", utf16(u16::to_be_bytes)),
     ]
 }
 
@@ -133,17 +133,17 @@ fn damaged(first: &str, second: &str) -> Vec<(&'static str, String)> {
 #[test]
 fn a_bundle_of_two_authorities_never_counts_as_one() {
     let directory = Credentials::new();
-    for (how, bytes) in readable(&directory.old, &directory.new) {
+    for (case, bytes) in readable(&directory.old, &directory.new) {
         fs::write(directory.file("ca.pem"), bytes).unwrap();
         let read = directory
             .load()
-            .unwrap_or_else(|error| panic!("{how}: {error}"));
-        assert_eq!(read.trust().len(), 2, "{how}");
+            .unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(read.trust().len(), 2, "{case}");
     }
-    for (how, text) in damaged(&directory.old, &directory.new) {
+    for (case, text) in damaged(&directory.old, &directory.new) {
         fs::write(directory.file("ca.pem"), text).unwrap();
-        let error = directory.load().expect_err(how).to_string();
-        assert!(error.contains("ca.pem, line "), "{how}: {error}");
+        let error = directory.load().expect_err(case).to_string();
+        assert!(error.contains("ca.pem, line "), "{case}: {error}");
     }
 }
 
@@ -151,9 +151,9 @@ fn a_bundle_of_two_authorities_never_counts_as_one() {
 #[test]
 fn an_authority_that_an_earlier_list_names_is_on_no_new_one() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let spoilt = authority.revoke(&[authority.certificate()]).unwrap();
-    let gone = authority.issue(Role::Client).unwrap();
-    let list = authority.revoke_more(&[&gone.chain()[0]], &[spoilt]);
+    let self_revocation = authority.revoke(&[authority.certificate()]).unwrap();
+    let revoked = authority.issue(Role::Client).unwrap();
+    let list = authority.revoke_more(&[&revoked.chain()[0]], &[self_revocation]);
     let list = list.unwrap();
     let (_, list) = CertificateRevocationList::from_der(&list).unwrap();
     assert_eq!(list.iter_revoked_certificates().count(), 1);
@@ -164,22 +164,22 @@ fn a_file_of_two_lists_of_revoked_certificates_never_counts_as_one() {
     let directory = Credentials::new();
     let list = || {
         let authority = ClusterCa::load(directory.dir.path()).unwrap();
-        let gone = authority.issue(Role::Client).unwrap();
-        let list = authority.revoke(&[&gone.chain()[0]]).unwrap();
+        let revoked = authority.issue(Role::Client).unwrap();
+        let list = authority.revoke(&[&revoked.chain()[0]]).unwrap();
         pem::encode(&pem::Pem::new("X509 CRL", list.to_vec())).replace("\r\n", "\n")
     };
     let (first, second) = (list(), list());
     let file = directory.file("revoked.pem");
     let load = || directory.load().unwrap().revoking_those_in(&file);
-    for (how, bytes) in readable(&first, &second) {
+    for (case, bytes) in readable(&first, &second) {
         fs::write(&file, bytes).unwrap();
-        let read = load().unwrap_or_else(|error| panic!("{how}: {error}"));
-        assert_eq!(read.revoked().len(), 2, "{how}");
+        let read = load().unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(read.revoked().len(), 2, "{case}");
     }
-    for (how, text) in damaged(&first, &second) {
+    for (case, text) in damaged(&first, &second) {
         fs::write(&file, text).unwrap();
-        let error = load().expect_err(how).to_string();
-        assert!(error.contains("revoked.pem, line "), "{how}: {error}");
+        let error = load().expect_err(case).to_string();
+        assert!(error.contains("revoked.pem, line "), "{case}: {error}");
     }
 }
 
@@ -188,7 +188,7 @@ fn a_certificate_and_its_key_are_read_as_editors_save_them() {
     let directory = Credentials::new();
     for name in ["node.pem", "node.key"] {
         let text = fs::read_to_string(directory.file(name)).unwrap();
-        for (how, bytes) in [
+        for (case, bytes) in [
             ("a byte order mark", format!("\u{feff}{text}")),
             ("Windows line ends", text.replace('\n', "\r\n")),
             ("indented", text.replace("\n-", "\n  -")),
@@ -196,7 +196,7 @@ fn a_certificate_and_its_key_are_read_as_editors_save_them() {
         ] {
             fs::write(directory.file(name), bytes).unwrap();
             let read = directory.load();
-            assert!(read.is_ok(), "{name}, {how}: {}", read.unwrap_err());
+            assert!(read.is_ok(), "{name}, {case}: {}", read.unwrap_err());
         }
         fs::write(directory.file(name), &text[..text.len() / 2]).unwrap();
         let error = directory.load().unwrap_err().to_string();
@@ -236,8 +236,8 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
         // The key is saved in its original format, and still works.
         directory.save(&identity);
         let certificate = (directory.file("node.pem"), directory.file("node.key"));
-        let again = Identity::load(&certificate.0, &certificate.1, &made_by_openssl("ca.pem"));
-        assert_eq!(again.unwrap().key(), identity.key(), "{form}");
+        let reloaded = Identity::load(&certificate.0, &certificate.1, &made_by_openssl("ca.pem"));
+        assert_eq!(reloaded.unwrap().key(), identity.key(), "{form}");
         let bound = Endpoint::bind(EndpointConfig {
             node: NodeId(3),
             boot: Default::default(),
@@ -262,7 +262,7 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
     }
 }
 
-/// As written by `openssl pkey -outform DER`. Their length fits into one byte.
+/// `openssl pkey -outform DER` writes such keys, whose length fits into one byte.
 #[test]
 fn small_keys_are_read_without_pem_too() {
     let directory = Credentials::new();
@@ -273,9 +273,9 @@ fn small_keys_are_read_without_pem_too() {
         assert!(bytes.len() < 130, "{form}");
         let (pem, key) = (made_by_openssl(&pem), directory.file(&key));
         fs::write(&key, bytes).unwrap();
-        let again = Identity::load(&pem, &key, &made_by_openssl("ca.pem"));
-        let again = again.unwrap_or_else(|error| panic!("{form}: {error}"));
-        assert_eq!(again.key(), identity.key(), "{form}");
+        let reloaded = Identity::load(&pem, &key, &made_by_openssl("ca.pem"));
+        let reloaded = reloaded.unwrap_or_else(|error| panic!("{form}: {error}"));
+        assert_eq!(reloaded.key(), identity.key(), "{form}");
     }
 }
 
@@ -284,7 +284,7 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
-    for (from, until, says) in [
+    for (from, until, expected) in [
         (now - 9 * DAY, now - 2 * DAY, "issue another"),
         (now + 2 * DAY, now + 9 * DAY, "set the clock"),
         // Both times are usually on today's date.
@@ -296,13 +296,13 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
         assert!(matches!(error, NetError::NotValidNow { .. }), "{error}");
         let error = error.to_string();
         assert!(
-            error.contains("node.pem") && error.contains(says),
+            error.contains("node.pem") && error.contains(expected),
             "{error}"
         );
         assert!(error.contains("valid from 20"), "{error}");
     }
-    let stranger = ClusterCa::generate(ClusterId(8)).unwrap();
-    directory.save(&stranger.issue(NODE).unwrap());
+    let foreign_ca = ClusterCa::generate(ClusterId(8)).unwrap();
+    directory.save(&foreign_ca.issue(NODE).unwrap());
     let error = directory.load().unwrap_err();
     assert!(matches!(error, NetError::Unsigned { .. }), "{error}");
     let error = error.to_string();
@@ -343,15 +343,15 @@ fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy
 #[test]
 fn an_authority_is_the_one_whose_key_is_beside_it() {
     let directory = Credentials::new();
-    let own = fs::read_to_string(directory.file("ca.pem")).unwrap();
+    let ca_pem = fs::read_to_string(directory.file("ca.pem")).unwrap();
     for text in [
-        format!("{}{own}", directory.new),
-        format!("{own}{}", directory.new),
+        format!("{}{ca_pem}", directory.new),
+        format!("{ca_pem}{}", directory.new),
     ] {
         fs::write(directory.file("ca.pem"), text).unwrap();
         let authority = ClusterCa::load(directory.dir.path()).unwrap();
         directory.save(&authority.issue(NODE).unwrap());
-        fs::write(directory.file("ca.pem"), &own).unwrap();
+        fs::write(directory.file("ca.pem"), &ca_pem).unwrap();
         directory.load().unwrap();
     }
 }
@@ -363,8 +363,8 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
     let old = ClusterCa::load(directory.dir.path()).unwrap();
     fs::remove_file(directory.file("ca.key")).unwrap();
     let new = ClusterCa::replace(directory.dir.path()).unwrap();
-    let again = ClusterCa::replace(directory.dir.path()).unwrap();
-    assert_eq!(new.certificate(), again.certificate());
+    let replaced_again = ClusterCa::replace(directory.dir.path()).unwrap();
+    assert_eq!(new.certificate(), replaced_again.certificate());
     let first = directory.load().unwrap();
     assert_eq!(
         first.trust(),
@@ -391,7 +391,7 @@ fn a_new_authority_stays_when_its_key_cannot_be_read() {
     ClusterCa::replace(directory.dir.path()).unwrap();
     let (trusted, key) = (directory.file("ca.pem"), directory.file("ca.key"));
     let before = [&trusted, &key].map(|file| fs::read(file).unwrap());
-    // As after copying through another file system.
+    // Copying a key through another file system can widen its permissions.
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     let error = ClusterCa::replace(directory.dir.path()).unwrap_err();
     assert!(matches!(error, NetError::KeyExposed { .. }), "{error}");
@@ -412,19 +412,19 @@ fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
     let directory = Credentials::new();
     let authority = ClusterCa::load(directory.dir.path()).unwrap();
     let now = SystemTime::now();
-    let ended = authority
+    let expired = authority
         .issue_between(NODE, now - 9 * DAY, now - DAY)
         .unwrap();
-    directory.save(&ended);
+    directory.save(&expired);
     assert!(directory.load().is_err());
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
     let name = authority.renew(&certificate, &key, 9 * DAY).unwrap();
     assert!(name.not_after > now + 8 * DAY);
     let renewed = directory.load().unwrap();
-    assert_eq!((renewed.name().role, renewed.key()), (NODE, ended.key()));
+    assert_eq!((renewed.name().role, renewed.key()), (NODE, expired.key()));
 
-    let stranger = ClusterCa::generate(ClusterId(8)).unwrap();
-    let error = stranger.renew(&certificate, &key, DAY).unwrap_err();
+    let foreign_ca = ClusterCa::generate(ClusterId(8)).unwrap();
+    let error = foreign_ca.renew(&certificate, &key, DAY).unwrap_err();
     assert!(matches!(error, NetError::WrongIdentity { .. }), "{error}");
 }
 
@@ -447,7 +447,7 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
     assert_ne!(renewed.chain()[0], before.chain()[0]);
     assert_eq!(renewed.chain()[1..], before.chain()[1..]);
 
-    // As `cargo xtask certs DIR --replace NAME` does.
+    // Simulate `cargo xtask certs DIR --replace NAME`.
     let replaced = authority.issue(NODE).unwrap();
     directory.save(&replaced);
     assert_eq!(directory.load().unwrap().key(), replaced.key());
@@ -473,17 +473,17 @@ fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
         // Only root can change the owner. For other users it stays the same anyway.
         let _ = chown(file, Some(7), Some(8));
     }
-    let rights = || {
+    let permissions = || {
         [&file, &key].map(|file| {
-            let found = fs::metadata(file).unwrap();
-            (found.uid(), found.gid(), found.mode())
+            let metadata = fs::metadata(file).unwrap();
+            (metadata.uid(), metadata.gid(), metadata.mode())
         })
     };
-    let before = rights();
+    let before = permissions();
     authority.renew(&file, &key, 90 * DAY).unwrap();
-    assert_eq!(rights(), before);
+    assert_eq!(permissions(), before);
     directory.save(&authority.issue(NODE).unwrap());
-    assert_eq!(rights()[1], before[1]);
+    assert_eq!(permissions()[1], before[1]);
 }
 
 /// With a fast clock, a certificate that every node accepts would be replaced by one that is not
@@ -495,16 +495,16 @@ fn a_renewed_certificate_begins_no_later_than_the_one_before() {
     let now = SystemTime::now();
     let (from, until) = (now - 60 * DAY, now + 29 * DAY);
     directory.save(&authority.issue_between(NODE, from, until).unwrap());
-    let begins = || {
+    let not_before = || {
         let identity = directory.load().unwrap();
         let (_, parsed) = X509Certificate::from_der(&identity.chain()[0]).unwrap();
         parsed.validity().not_before
     };
-    let before = begins();
+    let before = not_before();
     let (certificate, key) = (directory.file("node.pem"), directory.file("node.key"));
     let name = authority.renew(&certificate, &key, 90 * DAY).unwrap();
     assert!(name.not_after > until + 50 * DAY);
-    assert_eq!(begins(), before);
+    assert_eq!(not_before(), before);
 }
 
 /// Otherwise valid certificates would be replaced by expired ones, and all nodes would reject each
@@ -523,8 +523,8 @@ fn a_clock_that_is_behind_renews_nothing() {
         assert!(!directory.file("node.old.pem").exists());
     };
     let now = SystemTime::now();
-    let later = authority.issue_between(NODE, now + 10 * DAY, now + 100 * DAY);
-    directory.save(&later.unwrap());
+    let not_yet_valid = authority.issue_between(NODE, now + 10 * DAY, now + 100 * DAY);
+    directory.save(&not_yet_valid.unwrap());
     rejected();
 
     // A renewed certificate keeps its original start date.
@@ -544,14 +544,14 @@ fn a_cluster_directory_renews_its_own_certificates() {
     let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
     let authority = ClusterCa::load(&dir).unwrap();
     let now = SystemTime::now();
-    let ended = authority
+    let expired = authority
         .issue_between(Role::Client, now - 9 * DAY, now - DAY)
         .unwrap();
-    ended
+    expired
         .save(&dir.join("client.pem"), &dir.join("client.key"))
         .unwrap();
     let renewed = cluster.identity(Role::Client).unwrap();
     assert!(renewed.name().not_after > now + 80 * DAY);
-    let again = cluster.identity(Role::Client).unwrap();
-    assert_eq!(again.chain(), renewed.chain(), "there is time");
+    let reloaded = cluster.identity(Role::Client).unwrap();
+    assert_eq!(reloaded.chain(), renewed.chain(), "there is time");
 }

@@ -37,8 +37,8 @@ impl GrownCluster {
     async fn start(world: World, hosted: Option<GroupId>) -> Self {
         let path = world.root().join("cluster");
         let dir = ClusterDir::open_or_create(&path, &[world.address(ONE)]).unwrap();
-        let later = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
-        let dir = dir.with_contacts(later);
+        let joining = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
+        let dir = dir.with_contacts(joining);
         let operator = dir.operator().unwrap().group(hosted.unwrap_or_default());
         let cluster = Self {
             world,
@@ -54,7 +54,7 @@ impl GrownCluster {
             .backup(&backup, &Default::default())
             .await
             .unwrap();
-        for (id, address) in later {
+        for (id, address) in joining {
             let file = |extension| path.join(format!("node-{id}.{extension}"));
             let identity = ClusterCa::load(&path).unwrap().issue(Role::Node(id));
             identity.unwrap().save(&file("pem"), &file("key")).unwrap();
@@ -70,7 +70,7 @@ impl GrownCluster {
         cluster
     }
 
-    /// Only the first start is told that the node `joins`.
+    /// Only the first start receives the `joins` setting.
     fn install(&self, id: NodeId, joins: bool) {
         let (dir, hosted, joins) = (self.dir.clone(), self.hosted, Cell::new(joins));
         self.world.install(id, async move |process| {
@@ -158,7 +158,7 @@ impl GrownCluster {
     }
 
     /// Whether node 1 opens a session.
-    async fn serves(&self) -> bool {
+    async fn is_serving(&self) -> bool {
         let client = self
             .dir
             .client()
@@ -171,7 +171,7 @@ impl GrownCluster {
 
 #[test]
 fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
-    let serves = |hosted, bug| {
+    let check_serves = |hosted, bug| {
         Simulation::new(1)
             .with_planted_bug(bug)
             .check(async move |world| {
@@ -186,17 +186,17 @@ fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
                 };
                 tokio::select! {
                     _ = cluster.rejoin() => panic!("the node was not cut off"),
-                    () = cut_off => cluster.serves().await,
+                    () = cut_off => cluster.is_serving().await,
                 }
             })
     };
-    assert!(serves(KINDS[1], Some(NodeBug::UnnamedGroupZero)));
-    assert_eq!(KINDS.map(|hosted| serves(hosted, None)), [false; 3]);
+    assert!(check_serves(KINDS[1], Some(NodeBug::UnnamedGroupZero)));
+    assert_eq!(KINDS.map(|hosted| check_serves(hosted, None)), [false; 3]);
 }
 
 #[test]
 fn a_blank_initial_member_does_not_serve_beside_later_members() {
-    let serves = |hosted, bug| {
+    let check_serves = |hosted, bug| {
         Simulation::new(1)
             .with_planted_bug(bug)
             .check(async move |world| {
@@ -205,21 +205,24 @@ fn a_blank_initial_member_does_not_serve_beside_later_members() {
                 let blank = cluster.format(ONE);
                 world.start(ONE);
                 sleep(Duration::from_secs(12)).await;
-                let at_first = cluster.serves().await;
+                let at_first = cluster.is_serving().await;
                 world.crash(ONE).await;
                 world.inject(&Fault::Deaf(Target::Node(NodeId(2))));
                 world.inject(&Fault::Deaf(Target::Node(NodeId(3))));
                 world.start(ONE);
                 sleep(Duration::from_secs(1)).await;
-                let after_restart = cluster.serves().await;
+                let after_restart = cluster.is_serving().await;
                 world.heal();
                 assert_ne!(cluster.rejoin().await, blank);
                 (at_first, after_restart)
             })
     };
-    assert_eq!(serves(None, Some(NodeBug::SecondBootstrap)), (true, true));
     assert_eq!(
-        KINDS.map(|hosted| serves(hosted, None)),
+        check_serves(None, Some(NodeBug::SecondBootstrap)),
+        (true, true)
+    );
+    assert_eq!(
+        KINDS.map(|hosted| check_serves(hosted, None)),
         [(false, false); 3]
     );
 }
@@ -241,7 +244,7 @@ fn a_disk_is_replaced_only_if_it_is_damaged_or_not_admitted() {
             assert!(cluster.ensure(Change::Remove(ONE)).await);
             assert_ne!(cluster.rejoin().await, second);
 
-            // The quorum is nodes 1 and 2, and neither start is told how the node has joined.
+            // The quorum is nodes 1 and 2, and neither restart specifies how the node has joined.
             for id in [1, 2, 3].map(NodeId) {
                 world.crash(id).await;
             }
@@ -258,9 +261,9 @@ fn a_change_that_is_already_made_succeeds() {
         let cluster = GrownCluster::start(world.clone(), None).await;
         let id = NodeId(3);
         let (_, disk) = wal::whose(&cluster.dir.data(id)).unwrap();
-        let listed = member(id, disk, world.address(id));
+        let new_member = member(id, disk, world.address(id));
         for change in [Change::Readmit, Change::Add, Change::AddVoter] {
-            assert!(!cluster.ensure(change(listed.clone())).await);
+            assert!(!cluster.ensure(change(new_member.clone())).await);
         }
         let other = Change::Add(member(id, DiskId(7), world.address(id)));
         let rejected = cluster.operator.ensure(&other, &Default::default()).await;

@@ -17,45 +17,48 @@ fn a_peer_learns_of_a_restart_immediately() {
         settings.limits.idle_timeout = Duration::from_secs(3600);
         settings
     };
-    let life = tokio::runtime::Runtime::new().unwrap();
-    let second_life = tokio::runtime::Runtime::new().unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let second_runtime = tokio::runtime::Runtime::new().unwrap();
     let observer = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
 
-    let mut one = observer.block_on(async { start(settings(1, 1)) });
+    let mut node_1 = observer.block_on(async { start(settings(1, 1)) });
     let first = settings(2, 1);
     let identity = first.identity.clone();
-    let two = life.block_on(async { start(first) });
-    introduce(&[&one, &two]);
-    observer.block_on(one.connected_to(2));
-    let address = two.address;
+    let node_2 = runtime.block_on(async { start(first) });
+    introduce(&[&node_1, &node_2]);
+    observer.block_on(node_1.connected_to(2));
+    let address = node_2.address;
 
     // Drop its tasks before it can close its connections.
-    life.shutdown_timeout(PATIENCE);
-    drop(two);
+    runtime.shutdown_timeout(PATIENCE);
+    drop(node_2);
 
     let mut next = config(identity, 2, 2);
     next.address = address;
     next.limits.idle_timeout = Duration::from_secs(3600);
-    let mut two = second_life.block_on(async { start(next) });
+    let mut node_2 = second_runtime.block_on(async { start(next) });
     observer.block_on(async {
         // A protocol sends heartbeats all the time, and the next one reaches the restarted node.
-        let noticed = tokio::time::timeout(PATIENCE, async {
-            while one.lost.try_recv().is_err() {
-                one.peers.send(NodeId(2), Message::Beat { number: 1 });
-                one.peers.flush();
+        let detected = tokio::time::timeout(PATIENCE, async {
+            while node_1.lost.try_recv().is_err() {
+                node_1.peers.send(NodeId(2), Message::Beat { number: 1 });
+                node_1.peers.flush();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
         assert!(
-            noticed.await.is_ok(),
+            detected.await.is_ok(),
             "the old connection is still believed in"
         );
-        one.connected_to(2).await;
-        one.say(2, Message::Beat { number: 2 });
-        assert_eq!(two.hear().await, (NodeId(1), Message::Beat { number: 2 }));
+        node_1.connected_to(2).await;
+        node_1.say(2, Message::Beat { number: 2 });
+        assert_eq!(
+            node_2.hear().await,
+            (NodeId(1), Message::Beat { number: 2 })
+        );
     });
 }
 
@@ -63,15 +66,15 @@ fn a_peer_learns_of_a_restart_immediately() {
 #[tokio::test]
 async fn a_restart_is_reported_after_the_loss_too() {
     let ca = authority();
-    let mut one = node(&ca, 1, 1);
+    let mut node_1 = node(&ca, 1, 1);
     for boot in [1, 2] {
-        let two = node(&ca, 2, boot);
-        introduce(&[&one, &two]);
-        one.connected_to(2).await;
+        let node_2 = node(&ca, 2, boot);
+        introduce(&[&node_1, &node_2]);
+        node_1.connected_to(2).await;
         if boot == 1 {
-            assert!(one.lost.try_recv().is_err(), "it was never there before");
-            two.endpoint.close().await;
+            assert!(node_1.lost.try_recv().is_err(), "it was never there before");
+            node_2.endpoint.close().await;
         }
-        assert_eq!(one.loses().await, NodeId(2));
+        assert_eq!(node_1.loses().await, NodeId(2));
     }
 }

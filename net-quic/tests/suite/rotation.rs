@@ -16,48 +16,48 @@ use std::time::{Duration, Instant, SystemTime};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The lifetime of the first certificates, long enough to connect on a busy machine.
-const SHORT: Duration = Duration::from_secs(6);
+const SHORT_LIFETIME: Duration = Duration::from_secs(6);
 
 /// NW-09.
 #[tokio::test]
 async fn a_connection_closes_when_its_certificate_expires() {
     let ca = authority();
     let now = SystemTime::now();
-    let soon = now + SHORT;
+    let expires_at = now + SHORT_LIFETIME;
     let identity = ca
-        .issue_between(Role::Node(NodeId(2)), now - HOUR, soon)
+        .issue_between(Role::Node(NodeId(2)), now - HOUR, expires_at)
         .unwrap();
-    let (mut one, two) = (node(&ca, 1, 1), start(config(identity, 2, 1)));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    assert_eq!(one.loses().await, NodeId(2));
-    assert_eq!(one.count(Counter::CertificateExpired), 1);
-    assert!(SystemTime::now() >= soon - Duration::from_secs(1));
+    let (mut node_1, node_2) = (node(&ca, 1, 1), start(config(identity, 2, 1)));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    assert_eq!(node_1.loses().await, NodeId(2));
+    assert_eq!(node_1.count(Counter::CertificateExpired), 1);
+    assert!(SystemTime::now() >= expires_at - Duration::from_secs(1));
 }
 
-/// As after `certs --renew`. The peers must not be disconnected when the old certificates expire.
+/// After `certs --renew`, the peers must stay connected when the old certificates expire.
 #[test]
 fn a_connection_is_replaced_before_its_certificates_expire_and_uses_the_renewed_ones() {
     in_virtual_time(async {
         let ca = authority();
         let now = wall_clock();
-        let soon = now + SHORT;
+        let expires_at = now + SHORT_LIFETIME;
         let short = |id| {
-            let identity = ca.issue_between(Role::Node(NodeId(id)), now - HOUR, soon);
+            let identity = ca.issue_between(Role::Node(NodeId(id)), now - HOUR, expires_at);
             start(config(identity.unwrap(), id, 1))
         };
-        let (mut one, mut two) = (short(1), short(2));
-        introduce(&[&one, &two]);
-        one.connected_to(2).await;
-        two.connected_to(1).await;
-        for (node, id) in [(&one, 1), (&two, 2)] {
+        let (mut node_1, mut node_2) = (short(1), short(2));
+        introduce(&[&node_1, &node_2]);
+        node_1.connected_to(2).await;
+        node_2.connected_to(1).await;
+        for (node, id) in [(&node_1, 1), (&node_2, 2)] {
             node.endpoint.reload(&node_identity(&ca, id)).unwrap();
         }
         until("the first certificates have expired", || {
-            wall_clock() > soon + Duration::from_secs(1)
+            wall_clock() > expires_at + Duration::from_secs(1)
         })
         .await;
-        for node in [&mut one, &mut two] {
+        for node in [&mut node_1, &mut node_2] {
             assert_eq!(node.count(Counter::CertificateExpired), 0);
             assert!(node.lost.try_recv().is_err());
         }
@@ -68,17 +68,19 @@ fn a_connection_is_replaced_before_its_certificates_expire_and_uses_the_renewed_
 fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
     in_virtual_time(async {
         let ca = authority();
-        let one = node(&ca, 1, 1);
-        one.endpoint.serve(Echo, String::new);
+        let node_1 = node(&ca, 1, 1);
+        node_1.endpoint.serve(Echo, String::new);
         let now = wall_clock();
-        let soon = now + SHORT;
-        let short = ca.issue_between(Role::Client, now - HOUR, soon).unwrap();
-        let addresses = [(NodeId(1), one.address)].into();
+        let expires_at = now + SHORT_LIFETIME;
+        let short = ca
+            .issue_between(Role::Client, now - HOUR, expires_at)
+            .unwrap();
+        let addresses = [(NodeId(1), node_1.address)].into();
         let client = Client::connect(addresses, &short, Limits::default(), None).unwrap();
         let call = async || {
             let body = Bytes::from_static(b"body");
-            let answer = client.call(ClientId(1), Sequence(1), body, PATIENCE).await;
-            assert!(matches!(answer, Ok(Answer::Done(_))), "{answer:?}");
+            let response = client.call(ClientId(1), Sequence(1), body, PATIENCE).await;
+            assert!(matches!(response, Ok(Answer::Done(_))), "{response:?}");
         };
         call().await;
         for other in [ca.issue(Role::Operator), authority().issue(Role::Operator)] {
@@ -87,15 +89,15 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
         }
         client.reload(&ca.issue(Role::Client).unwrap()).unwrap();
         call().await;
-        assert_eq!(one.count(Counter::ClientsConnected), 2);
+        assert_eq!(node_1.count(Counter::ClientsConnected), 2);
         until("the first certificate has expired", || {
-            wall_clock() > soon + Duration::from_secs(1)
+            wall_clock() > expires_at + Duration::from_secs(1)
         })
         .await;
         call().await;
-        assert_eq!(one.count(Counter::ClientsConnected), 2);
+        assert_eq!(node_1.count(Counter::ClientsConnected), 2);
         assert_eq!(
-            one.count(Counter::CertificateExpired),
+            node_1.count(Counter::CertificateExpired),
             0,
             "the first connection was closed before"
         );
@@ -110,39 +112,45 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
     let mut settings = config(node_identity(&old, 1), 1, 1);
     // Only this node dials, and it closes a connection at twice the age at which it replaces it.
     settings.limits.connection_age = Duration::from_millis(600);
-    let mut one = start(settings);
-    let mut two = start(config(node_identity(&old, 2), 2, 1));
-    one.endpoint.set_members([(NodeId(2), two.address)].into());
-    two.connected_to(1).await;
+    let mut node_1 = start(settings);
+    let mut node_2 = start(config(node_identity(&old, 2), 2, 1));
+    node_1
+        .endpoint
+        .set_members([(NodeId(2), node_2.address)].into());
+    node_2.connected_to(1).await;
     for (authority, trust) in [
         (&old, both.clone()),
         (&new, both),
         (&new, vec![new.certificate().clone()]),
     ] {
-        for (node, id) in [(&one, 1), (&two, 2)] {
+        for (node, id) in [(&node_1, 1), (&node_2, 2)] {
             let identity = node_identity(authority, id).trusting(trust.clone());
             node.endpoint.reload(&identity).unwrap();
         }
-        let (settled, since) = (one.count(Counter::PeersConnected), Instant::now());
+        let (connections_before, since) = (node_1.count(Counter::PeersConnected), Instant::now());
         let mut number = 0;
-        while one.count(Counter::PeersConnected) < settled + 2 {
+        while node_1.count(Counter::PeersConnected) < connections_before + 2 {
             assert!(since.elapsed() < PATIENCE, "it is never replaced");
             number += 1;
-            two.say(1, Message::Beat { number });
-            assert_eq!(one.hear().await.1, Message::Beat { number });
+            node_2.say(1, Message::Beat { number });
+            assert_eq!(node_1.hear().await.1, Message::Beat { number });
             // Leave CPU time to other tests.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
     assert!(
-        one.lost.try_recv().is_err(),
+        node_1.lost.try_recv().is_err(),
         "no connection was lost before its successor stood"
     );
-    assert_eq!(one.count(Counter::PeersLost), 0, "no lost peer is reported");
+    assert_eq!(
+        node_1.count(Counter::PeersLost),
+        0,
+        "no lost peer is reported"
+    );
     let identity = node_identity(&old, 3).trusting(vec![new.certificate().clone()]);
-    let _knocked = knock(&one, &identity, PEER, &raw::hello(3, 1).frame()).await;
+    let _connection = knock(&node_1, &identity, PEER, &raw::hello(3, 1).frame()).await;
     until("the old certificate is rejected", || {
-        one.count(Counter::HandshakeFailed) == 1
+        node_1.count(Counter::HandshakeFailed) == 1
     })
     .await;
 }
@@ -152,17 +160,17 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
 async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
     let ca = authority();
     let (stolen, other) = (node_identity(&ca, 3), node_identity(&ca, 2));
-    let lists = [&other, &stolen].map(|gone| ca.revoke(&[&gone.chain()[0]]).unwrap());
-    let thief = start(config(stolen, 3, 1));
-    thief.endpoint.serve(Echo, String::new);
-    let unaware = ca.issue(Role::Client).unwrap();
-    let aware = unaware.clone().revoking(lists.into());
-    let [reloaded, new] = [&unaware, &aware].map(|identity| {
-        let addresses = [(NodeId(3), thief.address)].into();
+    let lists = [&other, &stolen].map(|revoked| ca.revoke(&[&revoked.chain()[0]]).unwrap());
+    let impostor = start(config(stolen, 3, 1));
+    impostor.endpoint.serve(Echo, String::new);
+    let without_lists = ca.issue(Role::Client).unwrap();
+    let with_lists = without_lists.clone().revoking(lists.into());
+    let [reloaded, new] = [&without_lists, &with_lists].map(|identity| {
+        let addresses = [(NodeId(3), impostor.address)].into();
         Client::connect(addresses, identity, Limits::default(), None).unwrap()
     });
     reloaded.inspect(NodeId(3), PATIENCE).await.unwrap();
-    reloaded.reload(&aware).unwrap();
+    reloaded.reload(&with_lists).unwrap();
     for client in [reloaded, new] {
         let rejected = client.inspect(NodeId(3), PATIENCE).await.unwrap_err();
         assert!(rejected.to_string().contains("was revoked"), "{rejected}");
@@ -177,18 +185,18 @@ async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it
     let node = node_identity(&old, 2).trusting(both.clone());
     let client = old.issue(Role::Client).unwrap().trusting(both.clone());
     let list = new.revoke(&[&node.chain()[0], &client.chain()[0]]).unwrap();
-    let own = node_identity(&new, 1).trusting(both).revoking(vec![list]);
-    let (one, two) = (start(config(own, 1, 1)), start(config(node, 2, 1)));
-    one.endpoint.serve(Echo, String::new);
-    introduce(&[&one, &two]);
+    let own_identity = node_identity(&new, 1).trusting(both).revoking(vec![list]);
+    let (node_1, node_2) = (start(config(own_identity, 1, 1)), start(config(node, 2, 1)));
+    node_1.endpoint.serve(Echo, String::new);
+    introduce(&[&node_1, &node_2]);
     until("the node is rejected", || {
-        one.count(Counter::CertificateRevoked) > 0
+        node_1.count(Counter::CertificateRevoked) > 0
     })
     .await;
-    let addresses = [(NodeId(1), one.address)].into();
+    let addresses = [(NodeId(1), node_1.address)].into();
     let client = Client::connect(addresses, &client, Limits::default(), None).unwrap();
     let rejected = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
     assert!(rejected.to_string().contains("was revoked"), "{rejected}");
-    assert_eq!(one.count(Counter::PeersConnected), 0);
-    assert_eq!(one.count(Counter::ClientsConnected), 0);
+    assert_eq!(node_1.count(Counter::PeersConnected), 0);
+    assert_eq!(node_1.count(Counter::ClientsConnected), 0);
 }

@@ -20,15 +20,15 @@ use std::{
 
 /// The commands that were applied.
 #[derive(Clone, Default)]
-struct Done(Arc<Mutex<Vec<Bytes>>>);
+struct AppliedCommands(Arc<Mutex<Vec<Bytes>>>);
 
-impl Done {
+impl AppliedCommands {
     fn all(&self) -> Vec<Bytes> {
         self.0.lock().unwrap().clone()
     }
 }
 
-impl StateMachine for Done {
+impl StateMachine for AppliedCommands {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         let command = Bytes::copy_from_slice(command);
         self.0.lock().unwrap().push(command);
@@ -47,27 +47,27 @@ impl StateMachine for Done {
     }
 }
 
-/// They replay the whole log, because there is no snapshot yet.
+/// The new nodes replay the whole log, because there is no snapshot yet.
 #[test]
 fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
     in_virtual_time(async {
         let cluster = TestDir::new(1);
         let address = free_addresses(1)[0];
-        let (one, two) = (NodeId(1), NodeId(2));
-        let joined = Done::default();
-        let join = |timeout| cluster.join::<Raft, _>(two, address, joined.clone(), timeout);
+        let (node_1, node_2) = (NodeId(1), NodeId(2));
+        let joined = AppliedCommands::default();
+        let join = |timeout| cluster.join::<Raft, _>(node_2, address, joined.clone(), timeout);
         // No node can report the limit, so the next attempt has to ask again.
         join(Duration::from_millis(100)).await.unwrap_err();
 
-        let (founded, limits) = (
-            Done::default(),
+        let (initial_state, limits) = (
+            AppliedCommands::default(),
             Limits {
                 sessions_max: 2,
                 ..cluster.log_limits()
             },
         );
-        let settings = cluster.settings::<Raft>(one).unwrap();
-        let started = cluster.start_with(settings, limits, founded.clone());
+        let settings = cluster.settings::<Raft>(node_1).unwrap();
+        let started = cluster.start_with(settings, limits, initial_state.clone());
         let initial_member = started.await.unwrap();
         let client = cluster.client().unwrap();
         let mut sessions = Vec::new();
@@ -86,12 +86,12 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         })
         .await;
         assert_eq!(joined.all(), ["first"]);
-        let kept = fs::read_to_string(cluster.data(two).join("sessions"));
-        assert_eq!(kept.unwrap(), "2 2\n");
+        let stored_limit = fs::read_to_string(cluster.data(node_2).join("sessions"));
+        assert_eq!(stored_limit.unwrap(), "2 2\n");
         newcomer.shutdown().await.unwrap();
         initial_member.shutdown().await.unwrap();
 
-        let survivor = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
+        let survivor = Survivor::read::<Raft>(&cluster.data(node_1)).unwrap();
         let new = recovery::create_cluster::<Raft>(
             Source::Survivors(std::slice::from_ref(&survivor)),
             &cluster.scratch("new"),
@@ -99,8 +99,11 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
             RecoveryOptions::default(),
         )
         .unwrap();
-        let recovered = Done::default();
-        let node = new.start::<Raft, _>(one, recovered.clone()).await.unwrap();
+        let recovered = AppliedCommands::default();
+        let node = new
+            .start::<Raft, _>(node_1, recovered.clone())
+            .await
+            .unwrap();
         until("the new group has it all", || {
             node.progress().applied >= survivor.last()
         })
@@ -109,32 +112,41 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         node.shutdown().await.unwrap();
 
         // A survivor with a corrupt file is still readable, because another may know the limit.
-        fs::write(cluster.data(one).join("sessions"), "2 3\n").unwrap();
-        let damaged = Survivor::read::<Raft>(&cluster.data(one)).unwrap();
+        fs::write(cluster.data(node_1).join("sessions"), "2 3\n").unwrap();
+        let damaged = Survivor::read::<Raft>(&cluster.data(node_1)).unwrap();
         let rejected = recovery::create_cluster::<Raft>(
             Source::Survivors(std::slice::from_ref(&damaged)),
             &cluster.scratch("newer"),
             &free_addresses(1),
             RecoveryOptions::default(),
         );
-        let why = explain(&rejected.unwrap_err());
-        assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
+        let reason = explain(&rejected.unwrap_err());
+        assert!(
+            reason.contains("sessions") && reason.contains("damaged"),
+            "{reason}"
+        );
 
-        fs::write(new.data(one).join("sessions"), "2 3\n").unwrap();
-        let rejected = new.start::<Raft, _>(one, Done::default()).await;
-        let why = explain(&rejected.unwrap_err());
-        assert!(why.contains("sessions") && why.contains("damaged"), "{why}");
+        fs::write(new.data(node_1).join("sessions"), "2 3\n").unwrap();
+        let rejected = new
+            .start::<Raft, _>(node_1, AppliedCommands::default())
+            .await;
+        let reason = explain(&rejected.unwrap_err());
+        assert!(
+            reason.contains("sessions") && reason.contains("damaged"),
+            "{reason}"
+        );
     });
 }
 
-/// Its configuration has changed meanwhile. The other initial members are a majority, and have
-/// started without it.
+/// The late member's configuration has changed meanwhile. The other initial members are a majority,
+/// and have started without it.
 #[test]
 fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);
-        let kept = |node| fs::read_to_string(cluster.data(node).join("sessions"));
-        let keeps_two = |node| kept(node).is_ok_and(|kept| kept == "2 2\n");
+        let stored_limit = |node| fs::read_to_string(cluster.data(node).join("sessions"));
+        let has_limit_of_two =
+            |node| stored_limit(node).is_ok_and(|stored_limit| stored_limit == "2 2\n");
         let mut nodes = Vec::new();
         for node in [NodeId(1), NodeId(2)] {
             let limits = Limits {
@@ -142,20 +154,20 @@ fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
                 ..cluster.log_limits()
             };
             let settings = cluster.settings::<Raft>(node).unwrap();
-            let started = cluster.start_with(settings, limits, Done::default());
+            let started = cluster.start_with(settings, limits, AppliedCommands::default());
             nodes.push(started.await.unwrap());
         }
         until("the group has begun", || {
-            keeps_two(NodeId(1)) && keeps_two(NodeId(2))
+            has_limit_of_two(NodeId(1)) && has_limit_of_two(NodeId(2))
         })
         .await;
-        let late = cluster.start::<Raft, _>(NodeId(3), Done::default());
-        nodes.push(late.await.unwrap());
+        let late_node = cluster.start::<Raft, _>(NodeId(3), AppliedCommands::default());
+        nodes.push(late_node.await.unwrap());
         until("the last initial member keeps a limit", || {
-            kept(NodeId(3)).is_ok()
+            stored_limit(NodeId(3)).is_ok()
         })
         .await;
-        assert!(keeps_two(NodeId(3)), "{:?}", kept(NodeId(3)));
+        assert!(has_limit_of_two(NodeId(3)), "{:?}", stored_limit(NodeId(3)));
         for node in nodes {
             node.shutdown().await.unwrap();
         }
@@ -174,16 +186,16 @@ fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
         let cluster = TestDir::new(3);
         let mut nodes = Vec::new();
         for node in 1..=3 {
-            let started = cluster.start::<Raft, _>(NodeId(node), Done::default());
+            let started = cluster.start::<Raft, _>(NodeId(node), AppliedCommands::default());
             nodes.push(started.await.unwrap());
         }
         // Elections take many round trips.
-        let led = tokio::time::timeout(4 * PATIENCE, async {
+        let elected = tokio::time::timeout(4 * PATIENCE, async {
             while !nodes.iter().all(|node| node.progress().is_ready()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         });
-        assert!(led.await.is_ok(), "it has no leader");
+        assert!(elected.await.is_ok(), "it has no leader");
         for node in nodes {
             node.shutdown().await.unwrap();
         }

@@ -18,10 +18,10 @@ use tokio::time::sleep;
 /// A node that serves `gateway`, and a client of it.
 fn serving(gateway: impl Gateway) -> (Node, Client) {
     let ca = authority();
-    let one = node(&ca, 1, 1);
-    one.endpoint.serve(gateway, String::new);
-    let client = client(&ca, Role::Client, &[&one]);
-    (one, client)
+    let node_1 = node(&ca, 1, 1);
+    node_1.endpoint.serve(gateway, String::new);
+    let client = client(&ca, Role::Client, &[&node_1]);
+    (node_1, client)
 }
 
 /// The response of [`Echo`].
@@ -31,11 +31,11 @@ fn echo(sequence: u64, body: &str) -> Bytes {
         .into()
 }
 
-/// As in a `select!` that polls its timeout first. `repeat` must not return the previous call's
-/// result.
+/// A `select!` that polls its timeout first drops the call unpolled. `repeat` must not return the
+/// previous call's result.
 #[tokio::test]
 async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
-    let (_one, client) = serving(Echo);
+    let (_node_1, client) = serving(Echo);
     let mut session = client.session(PATIENCE).await.unwrap();
     assert_eq!(session.call("one").await.unwrap(), echo(1, "one"));
     drop(session.call("two"));
@@ -67,7 +67,7 @@ fn a_call_that_takes_longer_than_an_attempt_completes() {
                 Answer::Done(Bytes::new())
             }
         }
-        let (_one, client) = serving(Slow);
+        let (_node_1, client) = serving(Slow);
         let options = SessionOptions::new(PATIENCE).with_attempt(ATTEMPT);
         let mut session = client.session_with(options).await.unwrap();
         session.call("a long command").await.unwrap();
@@ -86,7 +86,7 @@ fn one_call_of_a_pool_has_a_deadline_of_its_own() {
                 Answer::Done(Bytes::new())
             }
         }
-        let (_one, client) = serving(Silent);
+        let (_node_1, client) = serving(Silent);
         let sessions = client.session_pool(Duration::MAX);
         // Open the session first, because connecting takes time too.
         drop(sessions.session().await.unwrap());
@@ -111,7 +111,7 @@ fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution()
                 }
             }
         }
-        let (_one, client) = serving(Changed::default());
+        let (_node_1, client) = serving(Changed::default());
         let mut session = client.session(PATIENCE).await.unwrap();
         // Enough for the second attempt.
         session.patience = Duration::from_secs(2);
@@ -126,7 +126,8 @@ fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution()
     });
 }
 
-/// It opens a session, calls, opens another because the first has expired, and calls again.
+/// The pool opens a session, calls, opens another session because the first has expired, and calls
+/// again.
 #[test]
 fn all_steps_of_a_pooled_call_have_one_deadline() {
     in_virtual_time(async {
@@ -142,7 +143,7 @@ fn all_steps_of_a_pooled_call_have_one_deadline() {
                 }
             }
         }
-        let (_one, client) = serving(Forgetful);
+        let (_node_1, client) = serving(Forgetful);
         let options = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
         let sessions = client.session_pool_with(options);
         tokio::select! {

@@ -69,9 +69,9 @@ fn at_a_silent_node_a_write_ends_as_unknown_and_a_read_is_resent() {
         let (nodes, links, client) = registers();
         let mut session = client.session(PATIENCE).await.unwrap();
         silence(&links[0]);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let (write, read) = tokio::join!(session.call("put"), client.read("get", PATIENCE));
-        assert!(began.elapsed() < ms(350), "{:?}", began.elapsed());
+        assert!(started_at.elapsed() < ms(350), "{:?}", started_at.elapsed());
         assert!(matches!(write, Err(SessionError::Unknown)), "{write:?}");
         assert_eq!(read.unwrap()[..], [2]);
         assert_eq!(nodes[1].count(Counter::Calls), 1, "the write was resent");

@@ -64,8 +64,8 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
     let client = cluster.dir().client().unwrap();
     let journal = client.typed::<Journal>(PATIENCE);
     let mut session = journal.session().await.unwrap();
-    let is_nothing = |result| matches!(result, Err(TypedCallError::NothingToRepeat));
-    assert!(is_nothing(session.repeat().await));
+    let is_nothing_to_repeat = |result| matches!(result, Err(TypedCallError::NothingToRepeat));
+    assert!(is_nothing_to_repeat(session.repeat().await));
     let first = session.call(&Command::Append).await.unwrap();
     assert_eq!(session.repeat().await.unwrap(), first);
 
@@ -76,7 +76,7 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
 
     let error = session.call(&Command::Unencodable).await.unwrap_err();
     assert!(!error.is_unknown(), "{error}");
-    assert!(is_nothing(session.repeat().await));
+    assert!(is_nothing_to_repeat(session.repeat().await));
 
     /// `Journal` decodes only the command "Append", and its replies are not booleans.
     struct Mismatched;

@@ -60,9 +60,9 @@ fn external(edit: Edit) -> Identity {
 fn with_sha224(identity: &Identity) -> Identity {
     const SHA256: [u8; 8] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
     let mut der = identity.chain()[0].to_vec();
-    for at in 0..der.len() {
-        if der[at..].starts_with(&SHA256) {
-            der[at + SHA256.len() - 1] = 0x01;
+    for offset in 0..der.len() {
+        if der[offset..].starts_with(&SHA256) {
+            der[offset + SHA256.len() - 1] = 0x01;
         }
     }
     let (chain, key) = (vec![CertificateDer::from(der)], identity.key().clone_key());
@@ -72,9 +72,9 @@ fn with_sha224(identity: &Identity) -> Identity {
 #[tokio::test]
 async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
     let directory = TempDir::new().unwrap();
-    let good = external(|_, _| {});
-    save_and_load(&directory, &good).unwrap();
-    let one = start(config(good.clone(), 1, 1));
+    let valid = external(|_, _| {});
+    save_and_load(&directory, &valid).unwrap();
+    let node_1 = start(config(valid.clone(), 1, 1));
     let constrained: Edit = |ca, _| {
         ca.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName("example.org".to_owned())],
@@ -99,14 +99,14 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
             "it is a CA certificate",
         ),
         (external(constrained), "a name constraint"),
-        (with_sha224(&good), "signature algorithm is not supported"),
+        (with_sha224(&valid), "signature algorithm is not supported"),
     ] {
         let error = save_and_load(&directory, &identity)
             .unwrap_err()
             .to_string();
         assert!(error.contains(cause), "{error}");
         assert!(error.contains("node.pem"), "{error}");
-        let error = one.endpoint.reload(&identity).unwrap_err().to_string();
+        let error = node_1.endpoint.reload(&identity).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
 }
@@ -135,11 +135,14 @@ async fn a_revoked_certificate_replaces_no_other_but_a_list_always_applies() {
     let ca = authority();
     let (current, next) = (ca.issue(ONE).unwrap(), ca.issue(ONE).unwrap());
     let list = ca.revoke(&[&current.chain()[0], &next.chain()[0]]).unwrap();
-    let one = start(config(current.clone(), 1, 1));
-    let error = one.endpoint.reload(&next.revoking(vec![list.clone()]));
+    let node_1 = start(config(current.clone(), 1, 1));
+    let error = node_1.endpoint.reload(&next.revoking(vec![list.clone()]));
     let error = error.unwrap_err().to_string();
     assert!(error.contains("has been revoked"), "{error}");
-    one.endpoint.reload(&current.revoking(vec![list])).unwrap();
+    node_1
+        .endpoint
+        .reload(&current.revoking(vec![list]))
+        .unwrap();
 }
 
 #[test]
@@ -147,8 +150,8 @@ fn a_node_of_a_cluster_directory_does_not_start_with_a_revoked_certificate() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &free_addresses(1)).unwrap();
-    let (ca, own) = (ClusterCa::load(&dir).unwrap(), cluster.identity(ONE));
-    let list = ca.revoke(&[&own.unwrap().chain()[0]]).unwrap();
+    let (ca, own_identity) = (ClusterCa::load(&dir).unwrap(), cluster.identity(ONE));
+    let list = ca.revoke(&[&own_identity.unwrap().chain()[0]]).unwrap();
     write_pem(&dir.join("revoked.pem"), "X509 CRL", &list);
     let single = cluster.settings::<Raft>(NodeId(1)).err();
     for error in [single, cluster.host_settings(NodeId(1)).err()] {
@@ -172,30 +175,33 @@ async fn reload(node: &Node, identity: &Identity) -> Result<(), NetError> {
 #[tokio::test]
 async fn a_new_certificate_is_used_only_once_the_peers_accept_it() {
     let (old, new, now) = (authority(), authority(), SystemTime::now());
-    let (one, two) = (node(&old, 1, 1), node(&old, 2, 1));
-    introduce(&[&one, &two]);
-    one.connected_to(2).await;
-    two.connected_to(1).await;
+    let (node_1, node_2) = (node(&old, 1, 1), node(&old, 2, 1));
+    introduce(&[&node_1, &node_2]);
+    node_1.connected_to(2).await;
+    node_2.connected_to(1).await;
     let [first, second] = [1, 2].map(|id| {
         let issued = new.issue_between(Role::Node(NodeId(id)), now - DAY, now + DAY);
         issued.unwrap()
     });
     let uses_new = |node: &Node| node.endpoint.certificate_expires() <= DAY;
 
-    let error = reload(&one, &first).await.unwrap_err().to_string();
+    let error = reload(&node_1, &first).await.unwrap_err().to_string();
     assert!(error.contains("node 2 rejects"), "{error}");
     assert!(error.contains("does not trust the issuer"), "{error}");
-    assert!(!uses_new(&one));
+    assert!(!uses_new(&node_1));
     // Node 1 trusts the new CA already.
-    reload(&two, &second).await.unwrap();
-    reload(&one, &first).await.unwrap();
-    assert!(uses_new(&one) && uses_new(&two));
+    reload(&node_2, &second).await.unwrap();
+    reload(&node_1, &first).await.unwrap();
+    assert!(uses_new(&node_1) && uses_new(&node_2));
 
     // Only the peer has the list, and TLS does not apply it, because its issuer is another CA.
     let renewed = new.issue(ONE).unwrap();
     let list = old.revoke(&[&renewed.chain()[0]]).unwrap();
-    two.endpoint.reload(&second.revoking(vec![list])).unwrap();
-    let error = reload(&one, &renewed).await.unwrap_err().to_string();
+    node_2
+        .endpoint
+        .reload(&second.revoking(vec![list]))
+        .unwrap();
+    let error = reload(&node_1, &renewed).await.unwrap_err().to_string();
     assert!(error.contains("was revoked"), "{error}");
-    assert!(uses_new(&one));
+    assert!(uses_new(&node_1));
 }

@@ -113,7 +113,7 @@ fn read_all<T>(
     let mut contents = BTreeMap::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {directory}"))? {
         let path: PathBuf = entry?.path();
-        if path.extension().is_some_and(|found| found == extension)
+        if path.extension().is_some_and(|actual| actual == extension)
             && let Some(name) = path.file_stem()
         {
             let content = read(&path).with_context(|| format!("cannot read {}", path.display()))?;

@@ -50,7 +50,7 @@ pub(super) struct Audit {
     /// Running participants that did not respond.
     silent: Vec<NodeId>,
     /// The time that transactions were given to finish. `None` if a fault may have blocked them.
-    had: Option<Duration>,
+    grace_period: Option<Duration>,
     /// The number of nodes that a transfer touches; `None` for all.
     participants: Option<u16>,
 }
@@ -64,10 +64,10 @@ impl Audit {
     /// A warning if only one of `nodes` participants was left to query.
     pub(super) fn uncompared(&self, nodes: u16) -> Option<String> {
         match &self.holdings[..] {
-            [only] if nodes > 1 && self.silent.is_empty() => Some(format!(
+            [only_node] if nodes > 1 && self.silent.is_empty() => Some(format!(
                 "unread: at the end only node {} was running of those with accounts, so these were \
                  compared with the clients' results, and with no other node",
-                only.node
+                only_node.node
             )),
             _ => None,
         }
@@ -78,16 +78,16 @@ impl Audit {
 /// timeout.
 pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
     let has_all = nodes.alive().len() >= usize::from(plan.processes());
-    let had = (has_all && !outlasts(&plan.faults)).then(|| RESOLVE_TIMEOUT + nodes.slack());
-    let until = Instant::now() + had.unwrap_or(TIMEOUT + nodes.slack());
+    let waited = (has_all && !outlasts(&plan.faults)).then(|| RESOLVE_TIMEOUT + nodes.slack());
+    let until = Instant::now() + waited.unwrap_or(TIMEOUT + nodes.slack());
     loop {
         let mut audit = Audit {
-            had,
+            grace_period: waited,
             participants: plan.participants,
             ..Audit::default()
         };
         for node in nodes.alive().into_iter().filter(|n| n.0 <= plan.nodes) {
-            match ask(nodes, node).await {
+            match fetch_holdings(nodes, node).await {
                 Some(holdings) => audit.holdings.push(holdings),
                 None => audit.silent.push(node),
             }
@@ -101,8 +101,8 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
 
 /// Whether a fault that impairs communication between nodes is still active after the run.
 pub(super) fn outlasts(faults: &Schedule) -> bool {
-    let mut lasting = faults.faults.iter().filter(|spec| spec.lasting.is_none());
-    lasting.any(|spec| {
+    let mut permanent = faults.faults.iter().filter(|spec| spec.lasting.is_none());
+    permanent.any(|spec| {
         matches!(
             spec.fault.family(),
             FaultFamily::Link | FaultFamily::Partition
@@ -124,8 +124,8 @@ pub(super) fn can_serve(
         specs.filter(|spec| is_such(&spec.fault)).count()
     };
     let joined = count(|fault| matches!(fault, Fault::Add(_)));
-    let left = count(|fault| matches!(fault, Fault::Remove(_)));
-    let members = (usize::from(nodes) + joined).saturating_sub(left);
+    let removed = count(|fault| matches!(fault, Fault::Remove(_)));
+    let members = (usize::from(nodes) + joined).saturating_sub(removed);
     let needed = needed(u16::try_from(members).unwrap_or(u16::MAX));
     running >= needed && !outlasts(faults)
 }
@@ -140,7 +140,7 @@ pub(super) fn needed(plan: &Plan, catalogue: Catalogue, members: u16) -> usize {
     }
 }
 
-async fn ask(nodes: &Nodes, node: NodeId) -> Option<Holdings> {
+async fn fetch_holdings(nodes: &Nodes, node: NodeId) -> Option<Holdings> {
     let client = nodes.client().ok()?;
     let id = ClientId(rand::random());
     let body = body(&Operation::Audit {});
@@ -177,21 +177,21 @@ impl Holdings {
     }
 
     /// Converts money to transfers: the first participant pays as much as the others receive together.
-    fn counted(mut self, participants: Participants) -> Result<Self, String> {
+    fn into_transfer_counts(mut self, participants: Participants) -> Result<Self, String> {
         for (account, (done, open)) in &mut self.transfers {
-            let Some(each) = participants.delta(NodeId(self.node), *account) else {
+            let Some(delta) = participants.delta(NodeId(self.node), *account) else {
                 return Err(format!(
                     "node {} has changed account {account}, which belongs to other nodes",
                     self.node
                 ));
             };
-            if *done % each != 0 {
+            if *done % delta != 0 {
                 return Err(format!(
-                    "account {account} of node {} holds {done}, which is not a multiple of {each}",
+                    "account {account} of node {} holds {done}, which is not a multiple of {delta}",
                     self.node
                 ));
             }
-            (*done, *open) = (*done / each, *open / each);
+            (*done, *open) = (*done / delta, *open / delta);
         }
         Ok(self)
     }
@@ -202,11 +202,11 @@ impl Holdings {
 }
 
 /// Compares the clients' outcomes with the nodes' accounts.
-pub(super) fn judge(nodes: u16, told: &Transfers, audit: Audit) -> CheckReport {
+pub(super) fn judge(nodes: u16, reported: &Transfers, audit: Audit) -> CheckReport {
     let unfinished = unfinished(&audit);
     let detail = match contradiction(
         Participants::new(nodes, audit.participants),
-        told,
+        reported,
         audit.holdings,
     ) {
         Ok(()) => unfinished.unwrap_or_default(),
@@ -214,7 +214,7 @@ pub(super) fn judge(nodes: u16, told: &Transfers, audit: Audit) -> CheckReport {
     };
     CheckReport {
         kind: "atomic".to_owned(),
-        operations: told.done + told.open,
+        operations: reported.done + reported.open,
         ok: detail.is_empty(),
         detail,
     }
@@ -225,7 +225,7 @@ fn unfinished(audit: &Audit) -> Option<String> {
     let Audit {
         holdings,
         silent,
-        had,
+        grace_period: had,
         ..
     } = audit;
     if !silent.is_empty() {
@@ -239,29 +239,29 @@ fn unfinished(audit: &Audit) -> Option<String> {
         return Some("unchecked: no node reports its accounts".to_owned());
     }
     let stuck = holdings.iter().find(|holdings| holdings.prepared > 0)?;
-    had.map(|had| {
+    had.map(|waited| {
         format!(
             "{} transactions are still prepared at node {}, {} s after the load, although every node is healthy",
             stuck.prepared,
             stuck.node,
-            had.as_secs()
+            waited.as_secs()
         )
     })
 }
 
 fn contradiction(
     participants: Participants,
-    told: &Transfers,
+    reported: &Transfers,
     holdings: Vec<Holdings>,
 ) -> Result<(), String> {
     let all = holdings
         .into_iter()
-        .map(|holdings| holdings.counted(participants))
+        .map(|holdings| holdings.into_transfer_counts(participants))
         .collect::<Result<Vec<_>, _>>()?;
     let stores = |node, account| participants.delta(NodeId(node), account).is_some();
     for holdings in &all {
         let node = holdings.node;
-        let accounts = told.accounts.keys().chain(holdings.transfers.keys());
+        let accounts = reported.accounts.keys().chain(holdings.transfers.keys());
         // Check each account separately. Otherwise a transfer with an unknown outcome on another
         // account could hide a lost transfer, or one that committed although its client was told of
         // an abort.
@@ -269,16 +269,16 @@ fn contradiction(
             .filter(|account| stores(node, **account))
             .collect::<BTreeSet<_>>()
         {
-            let (least, unknown) = told.accounts.get(account).copied().unwrap_or_default();
+            let (committed, unknown) = reported.accounts.get(account).copied().unwrap_or_default();
             let (done, open) = holdings.of(*account);
-            if done + open < count(least) {
+            if done + open < count(committed) {
                 return Err(format!(
-                    "account {account}: clients were told of {least} commits, node {node} holds {done} and {open} in doubt"
+                    "account {account}: clients were told of {committed} commits, node {node} holds {done} and {open} in doubt"
                 ));
             }
-            if done > count(least + unknown) {
+            if done > count(committed + unknown) {
                 return Err(format!(
-                    "account {account}: clients were told of {least} commits and not told the outcome of {unknown} \
+                    "account {account}: clients were told of {committed} commits and not told the outcome of {unknown} \
                      transfers, node {node} holds {done}"
                 ));
             }
@@ -288,8 +288,8 @@ fn contradiction(
         for account in ahead.transfers.keys() {
             let done = ahead.of(*account).0;
             let behind = all.iter().find(|behind| {
-                let (has, open) = behind.of(*account);
-                stores(behind.node, *account) && has + open < done
+                let (applied, open) = behind.of(*account);
+                stores(behind.node, *account) && applied + open < done
             });
             if let Some(behind) = behind {
                 return Err(format!(
@@ -315,7 +315,7 @@ mod tests {
     use bench::algorithms::Shipped;
 
     /// One of two nodes, with `done` applied and `open` in-doubt transfers on account 7.
-    fn holds(node: u16, done: i64, open: usize) -> Holdings {
+    fn node_holdings(node: u16, done: i64, open: usize) -> Holdings {
         let sign = if node == 1 { -1 } else { 1 };
         let update = |delta| Update {
             node: NodeId(node),
@@ -331,16 +331,17 @@ mod tests {
             holdings: holdings.to_vec(),
             ..Audit::default()
         };
-        judge(2, &told(done, open), audit).ok
+        judge(2, &reported_transfers(done, open), audit).ok
     }
 
-    /// Clients were told of `done` transfers on account 7, and do not know the outcome of `open` others there.
-    fn told(done: u64, open: u64) -> Transfers {
-        told_of(&[(7, (done, open))])
+    /// On account 7, clients saw `done` transfers commit, and do not know the outcome of `open`
+    /// others.
+    fn reported_transfers(done: u64, open: u64) -> Transfers {
+        reported_on_accounts(&[(7, (done, open))])
     }
 
-    /// Like [`told`], for several accounts.
-    fn told_of(accounts: &[(u64, (u64, u64))]) -> Transfers {
+    /// Like [`reported_transfers`], for several accounts.
+    fn reported_on_accounts(accounts: &[(u64, (u64, u64))]) -> Transfers {
         let outcomes = accounts.iter().map(|(_, outcomes)| outcomes);
         Transfers {
             done: outcomes.clone().map(|(done, _)| done).sum(),
@@ -351,32 +352,49 @@ mod tests {
 
     #[test]
     fn transfer_applied_everywhere_or_in_doubt_is_atomic() {
-        assert!(is_atomic(3, 0, &[holds(1, 3, 0), holds(2, 3, 0)]));
-        assert!(is_atomic(3, 1, &[holds(1, 4, 0), holds(2, 3, 1)]));
-        assert!(is_atomic(3, 1, &[holds(2, 3, 1)]), "node 1 is gone");
+        assert!(is_atomic(
+            3,
+            0,
+            &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]
+        ));
+        assert!(is_atomic(
+            3,
+            1,
+            &[node_holdings(1, 4, 0), node_holdings(2, 3, 1)]
+        ));
+        assert!(is_atomic(3, 1, &[node_holdings(2, 3, 1)]), "node 1 is gone");
     }
 
     #[test]
     fn half_a_transfer_a_lost_one_and_one_too_many_are_not() {
-        assert!(!is_atomic(3, 1, &[holds(1, 4, 0), holds(2, 3, 0)]), "half");
-        assert!(!is_atomic(4, 0, &[holds(1, 3, 0), holds(2, 3, 0)]), "lost");
-        assert!(!is_atomic(2, 0, &[holds(1, 3, 0), holds(2, 3, 0)]), "more");
+        assert!(
+            !is_atomic(3, 1, &[node_holdings(1, 4, 0), node_holdings(2, 3, 0)]),
+            "half"
+        );
+        assert!(
+            !is_atomic(4, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]),
+            "lost"
+        );
+        assert!(
+            !is_atomic(2, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]),
+            "more"
+        );
         assert!(!is_atomic(0, 0, &[]), "no node was asked");
     }
 
     /// A client timed out on a transfer on account 8. Both nodes hold `on_7` and `on_8` transfers.
     fn is_atomic_beside_an_unknown_one(on_7: i64, on_8: i64) -> bool {
-        let holds = |node| {
-            let mut holdings = holds(node, on_7, 0);
-            let each = holdings.transfers[&7].0 / on_7;
-            holdings.transfers.insert(8, (each * on_8, 0));
+        let holdings_of = |node| {
+            let mut holdings = node_holdings(node, on_7, 0);
+            let delta = holdings.transfers[&7].0 / on_7;
+            holdings.transfers.insert(8, (delta * on_8, 0));
             holdings
         };
         let audit = Audit {
-            holdings: vec![holds(1), holds(2)],
+            holdings: vec![holdings_of(1), holdings_of(2)],
             ..Audit::default()
         };
-        judge(2, &told_of(&[(7, (4, 0)), (8, (0, 1))]), audit).ok
+        judge(2, &reported_on_accounts(&[(7, (4, 0)), (8, (0, 1))]), audit).ok
     }
 
     #[test]
@@ -391,10 +409,10 @@ mod tests {
         assert!(is_atomic_beside_an_unknown_one(4, 0));
         assert!(!is_atomic_beside_an_unknown_one(5, 0));
         let audit = Audit {
-            holdings: vec![holds(1, 1, 0), holds(2, 1, 0)],
+            holdings: vec![node_holdings(1, 1, 0), node_holdings(2, 1, 0)],
             ..Audit::default()
         };
-        let check = judge(2, &told_of(&[(8, (0, 1))]), audit);
+        let check = judge(2, &reported_on_accounts(&[(8, (0, 1))]), audit);
         assert!(!check.ok, "no client has used account 7");
     }
 
@@ -402,14 +420,14 @@ mod tests {
     #[test]
     fn transactions_that_never_end_are_broken_only_where_they_can_end() {
         let mut audit = Audit {
-            holdings: vec![holds(1, 4, 0), holds(2, 3, 1)],
+            holdings: vec![node_holdings(1, 4, 0), node_holdings(2, 3, 1)],
             silent: Vec::new(),
             ..Audit::default()
         };
-        let told = told(3, 1);
-        assert!(judge(2, &told, audit.clone()).ok);
-        audit.had = Some(RESOLVE_TIMEOUT);
-        let check = judge(2, &told, audit);
+        let reported = reported_transfers(3, 1);
+        assert!(judge(2, &reported, audit.clone()).ok);
+        audit.grace_period = Some(RESOLVE_TIMEOUT);
+        let check = judge(2, &reported, audit);
         assert!(!check.ok && check.is_broken(), "{check:?}");
         assert!(
             check.detail.contains("prepared at node 2"),
@@ -421,12 +439,12 @@ mod tests {
     #[test]
     fn a_node_that_runs_and_is_silent_is_named() {
         let audit = Audit {
-            holdings: vec![holds(1, 3, 0)],
+            holdings: vec![node_holdings(1, 3, 0)],
             silent: vec![NodeId(2)],
-            had: Some(RESOLVE_TIMEOUT),
+            grace_period: Some(RESOLVE_TIMEOUT),
             ..Audit::default()
         };
-        let check = judge(2, &told(3, 0), audit);
+        let check = judge(2, &reported_transfers(3, 0), audit);
         assert!(!check.ok && !check.is_broken(), "{check:?}");
         assert_eq!(
             check.detail,
@@ -444,19 +462,23 @@ mod tests {
             };
             audit.uncompared(nodes)
         };
-        let (one, two) = (holds(1, 3, 0), holds(2, 3, 0));
-        let warning = uncompared(std::slice::from_ref(&two), &[], 2).expect("node 1 is gone");
+        let (node_1, node_2) = (node_holdings(1, 3, 0), node_holdings(2, 3, 0));
+        let warning = uncompared(std::slice::from_ref(&node_2), &[], 2).expect("node 1 is gone");
         assert!(
             warning.starts_with("unread: at the end only node 2 "),
             "{warning}"
         );
         assert_eq!(
-            uncompared(std::slice::from_ref(&one), &[], 1),
+            uncompared(std::slice::from_ref(&node_1), &[], 1),
             None,
             "there is no other"
         );
-        assert_eq!(uncompared(&[one.clone(), two], &[], 2), None);
-        assert_eq!(uncompared(&[one], &[NodeId(2)], 2), None, "it is unchecked");
+        assert_eq!(uncompared(&[node_1.clone(), node_2], &[], 2), None);
+        assert_eq!(
+            uncompared(&[node_1], &[NodeId(2)], 2),
+            None,
+            "it is unchecked"
+        );
     }
 
     fn schedule(fault: &str) -> Schedule {
@@ -479,8 +501,8 @@ mod tests {
             ("remove:2@1s", 1, false),
         ] {
             let majority = |members| usize::from(members) / 2 + 1;
-            let serves = can_serve(&schedule(fault), 3, running, majority);
-            assert_eq!(serves, expected, "{fault}, {running} nodes run");
+            let is_available = can_serve(&schedule(fault), 3, running, majority);
+            assert_eq!(is_available, expected, "{fault}, {running} nodes run");
         }
         // A user's own algorithm may need all nodes.
         assert!(!can_serve(&schedule("kill:1@2s"), 3, 2, usize::from));
@@ -525,7 +547,7 @@ mod tests {
                 participants: Some(2),
                 ..Audit::default()
             };
-            judge(3, &told(4, 1), audit).ok
+            judge(3, &reported_transfers(4, 1), audit).ok
         };
         assert!(is_atomic([0, -4, 4]) && is_atomic([0, -5, 5]));
         assert!(!is_atomic([0, -5, 4]) && !is_atomic([0, -3, 3]) && !is_atomic([4, -4, 4]));

@@ -41,10 +41,10 @@ impl Batch {
     ) -> anyhow::Result<Self> {
         let (mut lines, mut plans) = (Vec::new(), Vec::new());
         for arguments in commands {
-            let words: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
+            let quoted_args: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
             lines.push(format!(
                 "cargo xtask cluster {} --seed {seed}",
-                words.join(" ")
+                quoted_args.join(" ")
             ));
             let flags = parse(arguments)?;
             let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;

@@ -131,9 +131,10 @@ impl Child {
         let Some(line) = line else {
             // The output closes shortly before the process exits.
             let status = time::timeout(Duration::from_secs(5), self.process.wait()).await;
-            let how = status.ok().and_then(Result::ok);
-            let how = how.map_or_else(|| "closed its output".to_owned(), describe);
-            return Err(self.error_with_log(&how));
+            let exit_description = status.ok().and_then(Result::ok);
+            let exit_description =
+                exit_description.map_or_else(|| "closed its output".to_owned(), describe);
+            return Err(self.error_with_log(&exit_description));
         };
         let Ready { ready } = serde_json::from_str(&line)
             .with_context(|| format!("node {} said {line:?}", self.node))?;
@@ -175,8 +176,8 @@ impl Child {
             peers: peers.to_vec(),
         })?;
         line.push('\n');
-        let told = self.stdin.write_all(line.as_bytes()).await;
-        told.map_err(|_| self.error_with_log("exited before it received its peers"))
+        let written = self.stdin.write_all(line.as_bytes()).await;
+        written.map_err(|_| self.error_with_log("exited before it received its peers"))
     }
 
     /// Injects a fault into the node's disk. Returns whether the previous fault was still pending.
@@ -188,8 +189,9 @@ impl Child {
             disk: command.to_owned(),
         })?;
         line.push('\n');
-        let told = self.stdin.write_all(line.as_bytes()).await;
-        told.map_err(|_| self.error_with_log("exited before the disk fault could be injected"))?;
+        let written = self.stdin.write_all(line.as_bytes()).await;
+        written
+            .map_err(|_| self.error_with_log("exited before the disk fault could be injected"))?;
         let response = time::timeout(timeout, self.stdout.next_line()).await;
         let response =
             response.map_err(|_| self.error_with_log("did not respond to a disk command"))??;
@@ -200,7 +202,7 @@ impl Child {
         let response: DiskAnswer = serde_json::from_str(&response)?;
         match response.refused {
             None => Ok(response.waited),
-            Some(why) => Err(anyhow!("node {}: {why}", self.node)),
+            Some(reason) => Err(anyhow!("node {}: {reason}", self.node)),
         }
     }
 
@@ -279,10 +281,10 @@ impl Child {
     }
 
     /// An error about this node, with the tail of its standard error.
-    pub(crate) fn error_with_log(&self, what: &str) -> anyhow::Error {
+    pub(crate) fn error_with_log(&self, description: &str) -> anyhow::Error {
         match self.stderr_tail() {
-            None => anyhow!("node {} {what}", self.node),
-            Some(words) => anyhow!("node {} {what}; it said: {words}", self.node),
+            None => anyhow!("node {} {description}", self.node),
+            Some(stderr) => anyhow!("node {} {description}; it said: {stderr}", self.node),
         }
     }
 
@@ -430,8 +432,8 @@ mod tests {
             ),
         );
         let mut child = script.start();
-        let place = child.ready(TIMEOUT).await.expect("it is ready");
-        child.introduce(&[place]).await.expect("it listens");
+        let address = child.ready(TIMEOUT).await.expect("it is ready");
+        child.introduce(&[address]).await.expect("it listens");
         assert_eq!(
             child
                 .stdout
@@ -469,13 +471,13 @@ mod tests {
         let pid = child.pid().expect("it runs here");
         drop(child);
         // The process is gone, or is a zombie until the runtime reaps it.
-        let gone = async {
+        let exited = async {
             while fs::read_to_string(format!("/proc/{pid}/stat"))
                 .is_ok_and(|stat| !stat.contains(") Z "))
             {
                 tokio::task::yield_now().await;
             }
         };
-        time::timeout(TIMEOUT, gone).await.expect("it ends");
+        time::timeout(TIMEOUT, exited).await.expect("it ends");
     }
 }

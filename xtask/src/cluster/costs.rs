@@ -53,11 +53,11 @@ impl Costs {
     /// Whether both samples are complete and comparable. A node may have joined since `older`, but
     /// none may be missing, because counters outlive their process.
     fn is_complete(&self, older: &Self) -> bool {
-        let gone = older
+        let has_lost_node = older
             .nodes
             .keys()
             .any(|node| !self.nodes.contains_key(node));
-        !(gone || self.missing.counters || older.missing.counters)
+        !(has_lost_node || self.missing.counters || older.missing.counters)
     }
 
     /// The increase since `older`, all nodes together.
@@ -83,12 +83,12 @@ impl Costs {
         if operations == 0 || !self.is_complete(older) {
             return PerOperation::default();
         }
-        let counted = self.since(older);
-        let each = |name: &str| {
-            let count = counted.get(name).copied().unwrap_or_default();
+        let deltas = self.since(older);
+        let per_operation = |name: &str| {
+            let count = deltas.get(name).copied().unwrap_or_default();
             count as f64 / operations as f64
         };
-        if counted.is_empty() {
+        if deltas.is_empty() {
             // No node responded: the cost is unknown, not zero.
             return PerOperation::default();
         }
@@ -100,9 +100,9 @@ impl Costs {
             false => cpu.as_secs_f64() * 1e6 / operations as f64,
         };
         let mut costs = PerOperation::UNKNOWN;
-        costs.messages = each("messages");
-        costs.bytes = each("bytes");
-        costs.syncs = each("syncs");
+        costs.messages = per_operation("messages");
+        costs.bytes = per_operation("bytes");
+        costs.syncs = per_operation("syncs");
         costs.cpu_us = cpu_us;
         costs
     }
@@ -121,8 +121,8 @@ impl Costs {
             .nodes
             .iter()
             .map(of_node)
-            .max_by_key(|counted| counted.get("total_count").copied().unwrap_or_default());
-        busiest.map_or_else(Stages::default, |counted| stages(&counted))
+            .max_by_key(|deltas| deltas.get("total_count").copied().unwrap_or_default());
+        busiest.map_or_else(Stages::default, |deltas| stages(&deltas))
     }
 }
 
@@ -150,14 +150,14 @@ fn grown<'a>(
     })
 }
 
-fn stages(counted: &Counters) -> Stages {
-    let count = |name: &str| counted.get(name).copied().unwrap_or_default();
-    let mean = |what: &str| {
-        let times = count(&format!("{what}_count"));
+fn stages(counters: &Counters) -> Stages {
+    let count = |name: &str| counters.get(name).copied().unwrap_or_default();
+    let mean = |stage: &str| {
+        let times = count(&format!("{stage}_count"));
         if times == 0 {
             return 0.0;
         }
-        count(&format!("{what}_ns")) as f64 / times as f64 / 1000.0
+        count(&format!("{stage}_ns")) as f64 / times as f64 / 1000.0
     };
     let (queue, sync, apply) = (mean("queue"), mean("sync"), mean("apply"));
     let rest = mean("total") - queue - sync - apply;
@@ -178,10 +178,10 @@ mod tests {
 
     fn costs(nodes: &[(u16, &[(&str, u64)])], cpu_ms: u64) -> Costs {
         let counters = |counters: &[(&str, u64)]| {
-            let each = counters
+            let entries = counters
                 .iter()
                 .map(|(name, count)| ((*name).to_owned(), *count));
-            each.collect()
+            entries.collect()
         };
         Costs {
             nodes: nodes.iter().map(|(node, c)| (*node, counters(c))).collect(),
@@ -209,28 +209,38 @@ mod tests {
             ],
             120,
         );
-        let each = after.per_operation(&before, 10);
-        assert_eq!((each.messages, each.syncs, each.bytes), (6.0, 1.0, 0.0));
-        assert_eq!(each.cpu_us, 2000.0);
+        let per_operation = after.per_operation(&before, 10);
+        assert_eq!(
+            (
+                per_operation.messages,
+                per_operation.syncs,
+                per_operation.bytes
+            ),
+            (6.0, 1.0, 0.0)
+        );
+        assert_eq!(per_operation.cpu_us, 2000.0);
         assert_eq!(after.per_operation(&before, 0), PerOperation::default());
     }
 
     #[test]
     fn costs_are_unknown_if_a_node_did_not_report() {
         let both = costs(&[(1, &[("messages", 10)]), (2, &[("messages", 5)])], 100);
-        let one = costs(&[(2, &[("messages", 25)])], 120);
-        assert_eq!(one.per_operation(&both, 10), PerOperation::default());
+        let single_node = costs(&[(2, &[("messages", 25)])], 120);
+        assert_eq!(
+            single_node.per_operation(&both, 10),
+            PerOperation::default()
+        );
         // Without a first sample, node 1's totals are not the increase during the run.
-        let mut before = one.clone();
+        let mut before = single_node.clone();
         before.count(NodeId(1), None);
         let after = costs(&[(1, &[("messages", 90)]), (2, &[("messages", 45)])], 140);
         assert_eq!(after.per_operation(&before, 10), PerOperation::default());
-        // But a node may join.
-        assert_eq!(after.per_operation(&one, 10).messages, 11.0);
+        // A node that joins does not invalidate the costs.
+        assert_eq!(after.per_operation(&single_node, 10).messages, 11.0);
         let mut unused = after.clone();
         unused.add_usage(None);
-        let each = unused.per_operation(&one, 10);
-        assert!(each.cpu_us.is_nan() && each.messages == 11.0);
+        let per_operation = unused.per_operation(&single_node, 10);
+        assert!(per_operation.cpu_us.is_nan() && per_operation.messages == 11.0);
     }
 
     #[test]

@@ -89,8 +89,8 @@ mod tests {
     #[test]
     fn two_directories_of_one_name_are_two_directories() {
         let parent = std::env::temp_dir();
-        let one = TempDir::new(&parent, "xtask-twin").expect("a directory");
+        let first = TempDir::new(&parent, "xtask-twin").expect("a directory");
         let other = TempDir::new(&parent, "xtask-twin").expect("another");
-        assert_ne!(one.path(), other.path());
+        assert_ne!(first.path(), other.path());
     }
 }

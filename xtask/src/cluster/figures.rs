@@ -65,10 +65,10 @@ impl Observations {
         }
         if is_livelocked {
             // The lack of progress is the result.
-        } else if let Some(nothing) = nothing_done(counts) {
+        } else if let Some(reason) = nothing_done(counts) {
             reasons.push(match &self.refused {
-                Some(why) => format!("{nothing}; most often: {why}"),
-                None => nothing,
+                Some(cause) => format!("{reason}; most often: {cause}"),
+                None => reason,
             });
         } else if plan.rate.is_some() && plan.faults.faults.is_empty() {
             // With faults, timeouts are explained by the outage.
@@ -82,7 +82,7 @@ impl Observations {
 pub(super) fn figures(
     plan: &Plan,
     records: &ClientRecords,
-    seen: Observations,
+    observations: Observations,
     before: &Costs,
     after: &Costs,
 ) -> model::Run {
@@ -98,12 +98,12 @@ pub(super) fn figures(
     evidence.load = plan
         .is_local()
         .then(|| (u32::from(plan.processes()) + 1, cores()));
-    evidence.check.clone_from(&seen.check);
+    evidence.check.clone_from(&observations.check);
     let mut verdict = judge(&evidence);
-    let ended = (measured.throughput_ops * seconds).round() as u64;
+    let completed = (measured.throughput_ops * seconds).round() as u64;
     let contention = Contention {
-        completed: ended,
-        retries: match seen.contract {
+        completed,
+        retries: match observations.contract {
             Contract::Register if Baseline::named(&plan.name).is_none() => {
                 after.lost_ballots(before)
             }
@@ -114,7 +114,7 @@ pub(super) fn figures(
     };
     let livelock = contention.livelock(plan.window.measured, plan.window.timeout);
     let livelock = livelock.filter(|_| is_fault_free);
-    for reason in seen.unmeasured(plan, records, &counts, livelock.is_some()) {
+    for reason in observations.unmeasured(plan, records, &counts, livelock.is_some()) {
         verdict.refuse(reason);
     }
     let livelocked = livelock.is_some();
@@ -127,18 +127,18 @@ pub(super) fn figures(
             "lease: its length follows from an election timeout of {timeout:?}, which also delays a failover"
         ));
     }
-    match seen.elections {
+    match observations.elections {
         Some(0) => {}
         Some(rounds) => verdict.reasons.push(format!(
             "elections: {rounds} while measuring, although no fault was injected; a leader was too slow for its election timeout{}",
             if plan.groups > 1 { ", or leadership went to the preferred node" } else { "" }
         )),
-        None if is_fault_free && elects(plan, seen.contract) => verdict.reasons.push(
+        None if is_fault_free && has_elections(plan, observations.contract) => verdict.reasons.push(
             "elections: not counted, of shards and of more than 100 groups; outages of leaders may be part of the figures".to_owned(),
         ),
         None => {}
     }
-    verdict.reasons.extend(seen.misplaced.clone());
+    verdict.reasons.extend(observations.misplaced.clone());
     let timed_out = Counts {
         failed: 0,
         ..counts
@@ -150,9 +150,9 @@ pub(super) fn figures(
             counts.done
         ));
     }
-    if let Some((asked, reached)) = missed.filter(|_| !is_fault_free) {
+    if let Some((target_rate, achieved_rate)) = missed.filter(|_| !is_fault_free) {
         verdict.reasons.push(format!(
-            "rate: {reached:.0} of {asked:.0} operations per second finished, because of the faults or an overloaded system"
+            "rate: {achieved_rate:.0} of {target_rate:.0} operations per second finished, because of the faults or an overloaded system"
         ));
     }
     if let Some(poll) = plan.idle_poll {
@@ -169,16 +169,16 @@ pub(super) fn figures(
             "delayed: operations wait {delay:?} to be batched with those of other clients"
         ));
     }
-    let mut run = without_figures(plan, seen.contract, verdict);
+    let mut run = without_figures(plan, observations.contract, verdict);
     run.set_figures(measured);
-    run.faults = planned(plan, seen.faults);
-    run.check = seen.check;
+    run.faults = planned(plan, observations.faults);
+    run.check = observations.check;
     if !run.is_safe() {
         verify::withhold(&mut run);
         return run;
     }
     run.stages_us = after.stages(before);
-    run.per_operation = after.per_operation(before, ended);
+    run.per_operation = after.per_operation(before, completed);
     run.per_operation
         .set_retries(contention.retries_per_operation());
     // Zero means unknown: the process that did not report may have been the largest.
@@ -186,14 +186,16 @@ pub(super) fn figures(
         true => 0,
         false => after.usage.rss_bytes_max.unwrap_or(0),
     };
-    run.idle_cores = seen.idle_cores.map(|cores| (cores * 1e4).round() / 1e4);
+    run.idle_cores = observations
+        .idle_cores
+        .map(|cores| (cores * 1e4).round() / 1e4);
     run.longest_stall_ms = Some(contention.longest_stall.as_millis() as f64);
     // In an open loop the scheduler, not the cluster, decides which client gets an operation.
     let fairness = records.breakdown().fairness(plan.clients);
     run.fairness = fairness.filter(|_| plan.rate.is_none());
     run.livelocked = livelocked;
     records.breakdown().fill(&mut run.sites);
-    if seen.misplaced.is_none() {
+    if observations.misplaced.is_none() {
         add_predictions(plan, &mut run.sites);
         run.best_leader = super::prediction::best_leader(plan);
     }
@@ -224,13 +226,13 @@ pub(super) fn too_few_clients(run: &model::Run) -> Option<String> {
 fn add_predictions(plan: &Plan, sites: &mut [model::Site]) {
     for (site, planned) in sites.iter_mut().zip(&plan.sites) {
         let predicted = predict(plan, planned);
-        site.predicted_read_us = predicted.map(|it| it.read.as_micros() as u64);
-        site.predicted_write_us = predicted.map(|it| it.write.as_micros() as u64);
+        site.predicted_read_us = predicted.map(|prediction| prediction.read.as_micros() as u64);
+        site.predicted_write_us = predicted.map(|prediction| prediction.write.as_micros() as u64);
     }
 }
 
 /// Whether the nodes of a run elect leaders.
-fn elects(plan: &Plan, contract: Contract) -> bool {
+fn has_elections(plan: &Plan, contract: Contract) -> bool {
     contract == Contract::ReplicatedLog
         || plan.shards.is_some()
         || plan.coordinator == flags::Coordinator::Replicated
@@ -251,10 +253,10 @@ fn planned(plan: &Plan, mut faults: Vec<model::FaultReport>) -> Vec<model::Fault
 
 /// The report of an aborted run. Without it the other runs would be ranked as if this one had never
 /// been requested.
-pub(super) fn aborted_run(plan: &Plan, contract: Contract, why: &str) -> model::Run {
+pub(super) fn aborted_run(plan: &Plan, contract: Contract, reason: &str) -> model::Run {
     let verdict = model::Verdict {
         valid: false,
-        reasons: vec![format!("broke off: {why}")],
+        reasons: vec![format!("broke off: {reason}")],
     };
     without_figures(plan, contract, verdict)
 }
@@ -266,7 +268,7 @@ fn without_figures(plan: &Plan, contract: Contract, verdict: model::Verdict) -> 
     run.nodes = plan.processes().into();
     run.coordinator = match plan.coordinator {
         flags::Coordinator::Together => None,
-        elsewhere => Some(placed::Coordinator::from(elsewhere).word().to_owned()),
+        other => Some(placed::Coordinator::from(other).word().to_owned()),
     };
     run.clients = plan.clients;
     run.mode = plan.rate.map_or(model::Loop::Closed, |_| model::Loop::Open);
@@ -342,8 +344,8 @@ mod tests {
             reasons.find(|reason| reason.starts_with("timed out: 750 operations beside 250 "))
         };
         assert!(note(overloaded_run(&plan, 0)).is_some());
-        let answered = (0..1_000).map(|ms| (ms, Outcome::Done, 1));
-        let reasons = run_of(&plan, answered, 0).verdict.reasons;
+        let successes = (0..1_000).map(|ms| (ms, Outcome::Done, 1));
+        let reasons = run_of(&plan, successes, 0).verdict.reasons;
         assert!(!reasons.concat().contains("timed out"), "{reasons:?}");
     }
 
@@ -355,19 +357,24 @@ mod tests {
         elections: impl Into<Option<u64>>,
     ) -> model::Run {
         let records = RecordShards::new(plan.window, false, 1);
-        for (ms, outcome, took) in operations {
+        for (ms, outcome, latency) in operations {
             let intended = Duration::from_millis(ms);
             records.issue(0, intended);
-            let begun = Begun {
+            let pending = Begun {
                 client: 0,
                 intended,
                 started: intended,
                 kind: Kind::Write,
                 operation: None,
             };
-            records.end(begun, intended + Duration::from_millis(took), outcome, None);
+            records.end(
+                pending,
+                intended + Duration::from_millis(latency),
+                outcome,
+                None,
+            );
         }
-        let seen = Observations {
+        let observations = Observations {
             contract: Contract::ReplicatedLog,
             refused: None,
             missed: Vec::new(),
@@ -378,7 +385,7 @@ mod tests {
             idle_cores: None,
         };
         let costs = Costs::default();
-        figures(plan, &records.close(), seen, &costs, &costs)
+        figures(plan, &records.close(), observations, &costs, &costs)
     }
 
     #[test]
@@ -434,12 +441,12 @@ mod tests {
     #[test]
     fn elections_that_no_fault_explains_are_shown() {
         let plan = plan("--warmup 0 --duration 1");
-        let said = |elections: Option<u64>, what| {
+        let has_reason = |elections: Option<u64>, expected| {
             let reasons = overloaded_run(&plan, elections).verdict.reasons;
-            reasons.iter().any(|reason| reason.starts_with(what))
+            reasons.iter().any(|reason| reason.starts_with(expected))
         };
-        assert!(said(Some(2), "elections: 2 while") && !said(Some(0), "elections: "));
-        assert!(said(None, "elections: not counted"));
+        assert!(has_reason(Some(2), "elections: 2 while") && !has_reason(Some(0), "elections: "));
+        assert!(has_reason(None, "elections: not counted"));
     }
 
     #[test]
@@ -447,11 +454,11 @@ mod tests {
         let plan = plan("--fault add:4@2s --fault remove:leader@3s");
         let mut injected = plan.faults.reports();
         injected[1].at_s = 3.7;
-        let moments = |faults: Vec<model::FaultReport>| -> Vec<_> {
+        let times = |faults: Vec<model::FaultReport>| -> Vec<_> {
             let faults = planned(&plan, faults).into_iter();
             faults.map(|fault| (fault.at_s, fault.planned_s)).collect()
         };
-        assert_eq!(moments(injected), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
+        assert_eq!(times(injected), [(2.0, Some(2.0)), (3.7, Some(3.0))]);
         let broken = aborted_run(&plan, Contract::ReplicatedLog, "node 2 has ended");
         assert_eq!(broken.faults[1].planned_s, Some(3.0));
     }

@@ -163,14 +163,16 @@ fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
         completion: Some((Time::from_nanos(0), ABSENT.to_owned())),
     };
     // At equal times, an operation would be concurrent with the initial write.
-    let later = |time: Time| Time::from_nanos(time.as_nanos() + 1);
+    let just_after = |time: Time| Time::from_nanos(time.as_nanos() + 1);
     let mut keys = BTreeMap::new();
     for (key, mut call) in calls_by_key(history, plain) {
         if call.function == "read" {
             "nil".clone_into(&mut call.argument);
         }
-        call.invoked = later(call.invoked);
-        call.completion = call.completion.map(|(time, value)| (later(time), value));
+        call.invoked = just_after(call.invoked);
+        call.completion = call
+            .completion
+            .map(|(time, value)| (just_after(time), value));
         let calls = keys.entry(key).or_insert_with(|| vec![initial_write()]);
         calls.push(call);
     }
@@ -267,7 +269,11 @@ fn vector(elements: impl Iterator<Item = String>) -> String {
 fn write(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
     let end = calls
         .iter()
-        .map(|call| call.completion.as_ref().map_or(call.invoked, |(at, _)| *at))
+        .map(|call| {
+            call.completion
+                .as_ref()
+                .map_or(call.invoked, |(completed_at, _)| *completed_at)
+        })
         .max()
         .unwrap_or(Time::from_nanos(0));
     // At equal times invocations come first: our checker also treats such operations as concurrent.

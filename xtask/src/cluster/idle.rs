@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// Nodes keep exchanging messages after the last operation. A group quiesces within ten heartbeats.
-const SETTLES: Duration = Duration::from_millis(750);
+const SETTLE_TIME: Duration = Duration::from_millis(750);
 /// Three liveness probe intervals.
 const MEASURED: Duration = Duration::from_millis(750);
 
@@ -16,10 +16,10 @@ const MEASURED: Duration = Duration::from_millis(750);
 pub(super) async fn cores(nodes: &Nodes) -> Option<f64> {
     let pids = nodes.pids_here()?;
     let read = || -> Option<Vec<_>> { pids.iter().map(|pid| proc::threads(*pid).ok()).collect() };
-    sleep(SETTLES).await;
-    let (began, before) = (Instant::now(), read()?);
+    sleep(SETTLE_TIME).await;
+    let (started_at, before) = (Instant::now(), read()?);
     sleep(MEASURED).await;
-    let (elapsed, after) = (began.elapsed(), read()?);
+    let (elapsed, after) = (started_at.elapsed(), read()?);
     if after
         .iter()
         .flat_map(SortedMap::values)

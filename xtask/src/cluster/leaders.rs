@@ -17,21 +17,21 @@ impl Nodes {
         for leader in leaders.into_values() {
             *groups.entry(leader).or_default() += 1;
         }
-        let most = groups.into_iter().rev().max_by_key(|(_, groups)| *groups);
-        most.map(|(leader, _)| leader)
+        let busiest = groups.into_iter().rev().max_by_key(|(_, groups)| *groups);
+        busiest.map(|(leader, _)| leader)
     }
 
     /// The leader of each group, from the first node that knows it.
     pub(crate) async fn leaders(&self) -> BTreeMap<u32, NodeId> {
         let mut leaders = BTreeMap::new();
         // Skip paused nodes: they do not respond, which would delay the next fault.
-        let (mut awake, stopped) = (self.alive(), self.stopped());
-        awake.retain(|node| !stopped.contains(node));
-        for node in awake {
-            let Some(look) = self.inspect(node).await else {
+        let (mut responsive, stopped) = (self.alive(), self.stopped());
+        responsive.retain(|node| !stopped.contains(node));
+        for node in responsive {
+            let Some(inspection) = self.inspect(node).await else {
                 continue;
             };
-            let groups = look.groups();
+            let groups = inspection.groups();
             for group in &groups {
                 if let Some(leader) = group.leader {
                     leaders.entry(group.group).or_insert(NodeId(leader));
@@ -50,10 +50,10 @@ impl Nodes {
         if groups > COUNTED_MAX {
             return ElectionRounds::new();
         }
-        let mut asking = JoinSet::new();
+        let mut requests = JoinSet::new();
         for node in self.alive() {
             let operator = Arc::clone(self.operator());
-            asking.spawn(async move {
+            requests.spawn(async move {
                 let mut rounds = Vec::new();
                 for group in group_ids(groups) {
                     // A slow leader may not respond, but the other nodes know the rounds.
@@ -66,9 +66,9 @@ impl Nodes {
             });
         }
         let mut highest = ElectionRounds::new();
-        for (group, round) in asking.join_all().await.into_iter().flatten() {
-            let known = highest.entry(group).or_default();
-            *known = round.max(*known);
+        for (group, round) in requests.join_all().await.into_iter().flatten() {
+            let highest_round = highest.entry(group).or_default();
+            *highest_round = round.max(*highest_round);
         }
         highest
     }
@@ -82,17 +82,18 @@ impl Nodes {
         let mut transfers = JoinSet::new();
         for group in group_ids(groups) {
             let operator = self.operator().group(group);
-            let (to, within) = (preferred_leader(group, &nodes), TIMEOUT + self.slack());
+            let (to, timeout) = (preferred_leader(group, &nodes), TIMEOUT + self.slack());
             // A failed transfer is harmless: the group still has a leader.
-            transfers.spawn(async move { operator.transfer_leadership(to, within).await.is_ok() });
+            transfers.spawn(async move { operator.transfer_leadership(to, timeout).await.is_ok() });
         }
         transfers.join_all().await;
         if groups == 1 {
             // A Multi-Paxos node that has granted a lease rejects a transfer to itself as busy. Only
             // the leader can end that lease early.
             if let Some(leader) = self.leader().await.filter(|leader| *leader != nodes[0]) {
-                let (transfer, within) = (Manage::Transfer(Some(nodes[0])), TIMEOUT + self.slack());
-                let _ = self.operator().manage_at(leader, transfer, within).await;
+                let (transfer, timeout) =
+                    (Manage::Transfer(Some(nodes[0])), TIMEOUT + self.slack());
+                let _ = self.operator().manage_at(leader, transfer, timeout).await;
             }
             return;
         }
@@ -119,27 +120,29 @@ pub(crate) fn elections(
     before: &ElectionRounds,
     after: &ElectionRounds,
 ) -> Option<u64> {
-    let of = |group| Some(after.get(&group)?.saturating_sub(*before.get(&group)?));
-    group_ids(groups).map(of).sum()
+    let elections_in = |group| Some(after.get(&group)?.saturating_sub(*before.get(&group)?));
+    group_ids(groups).map(elections_in).sum()
 }
 
 /// A warning if a single group's leader is not node 1, as in other runs.
 pub(crate) fn misplaced(leader: Option<NodeId>) -> Option<String> {
-    let who = match leader {
+    let leader_text = match leader {
         Some(NodeId(1)) => return None,
         Some(leader) => format!("node {leader} led"),
         None => "the leader was unknown".to_owned(),
     };
     Some(format!(
-        "leader: {who} when measuring began, and in other runs node 1; on uneven links that changes the latency"
+        "leader: {leader_text} when measuring began, and in other runs node 1; on uneven links that changes the latency"
     ))
 }
 
 /// The round in the epoch of a node's log: a term of Raft, or the first number of a ballot.
 fn round(inspection: &str) -> Option<u64> {
-    let whole: serde_json::Value = serde_json::from_str(inspection).ok()?;
-    let epoch = whole["log"]["epoch"].as_str()?;
-    let digits = epoch.split(|letter: char| !letter.is_ascii_digit()).next();
+    let status: serde_json::Value = serde_json::from_str(inspection).ok()?;
+    let epoch = status["log"]["epoch"].as_str()?;
+    let digits = epoch
+        .split(|character: char| !character.is_ascii_digit())
+        .next();
     digits?.parse().ok()
 }
 
@@ -170,8 +173,8 @@ mod tests {
     #[test]
     fn a_leader_elsewhere_than_in_other_runs_is_named() {
         assert_eq!(misplaced(Some(NodeId(1))), None);
-        let said = |leader| misplaced(leader).expect("it is elsewhere");
-        assert!(said(Some(NodeId(3))).starts_with("leader: node 3 led when"));
-        assert!(said(None).starts_with("leader: the leader was unknown"));
+        let message_for = |leader| misplaced(leader).expect("it is elsewhere");
+        assert!(message_for(Some(NodeId(3))).starts_with("leader: node 3 led when"));
+        assert!(message_for(None).starts_with("leader: the leader was unknown"));
     }
 }

@@ -36,9 +36,9 @@ impl Links {
     pub(crate) fn new(spec: Option<&str>, nodes: u16) -> anyhow::Result<Self> {
         let mut links = vec![Vec::new(); nodes.into()];
         let mut regions = None;
-        let wrong = |why: String| {
+        let invalid = |reason: String| {
             let spec = spec.unwrap_or_default();
-            refusal(format!("invalid --link '{spec}': {why}"))
+            refusal(format!("invalid --link '{spec}': {reason}"))
         };
         for part in spec.into_iter().flat_map(|spec| spec.split(',')) {
             let (key, value) = part
@@ -46,19 +46,19 @@ impl Links {
                 .map_or((part, ""), |(k, v)| (k.trim(), v.trim()));
             if key == "planet" {
                 if value != AWS5 {
-                    return Err(wrong(format!(
+                    return Err(invalid(format!(
                         "planet `{value}` is unknown; use aws5, or read other regions with \
                          --regions"
                     )));
                 }
                 add_delays(&mut links, regions.insert(Regions::aws5()))
-                    .map_err(|why| wrong(format!("planet aws5 {why}")))?;
+                    .map_err(|reason| invalid(format!("planet aws5 {reason}")))?;
             } else if KEYS.contains(&key) {
                 for commands in &mut links {
                     commands.push(format!("{key} {value}"));
                 }
             } else {
-                return Err(wrong(format!(
+                return Err(invalid(format!(
                     "`{part}` is not one of {}, planet=aws5",
                     KEYS.map(|key| format!("{key}=")).join(", ")
                 )));
@@ -70,7 +70,7 @@ impl Links {
         for command in links.iter().flatten() {
             trial
                 .command(command)
-                .map_err(|error| wrong(error.reason))?;
+                .map_err(|error| invalid(error.reason))?;
         }
         Ok(Self {
             commands: links,
@@ -90,7 +90,7 @@ impl Links {
             ));
         }
         add_delays(&mut self.commands, regions)
-            .map_err(|why| refusal(format!("--regions {why}")))?;
+            .map_err(|error| refusal(format!("--regions {error}")))?;
         add_default_mtu(&mut self.commands);
         self.regions = Some(regions.clone());
         Ok(self)
@@ -123,7 +123,7 @@ impl Links {
         let one_way = self.commands[a].iter().rev().find_map(|command| {
             match command.split_whitespace().collect::<Vec<_>>()[..] {
                 ["delay", value] => Some(value),
-                ["delay", whom, value] if whom == peer => Some(value),
+                ["delay", selector, value] if selector == peer => Some(value),
                 _ => None,
             }
         });
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn unsupported_link_is_rejected_in_one_line() {
-        for (spec, nodes, why) in [
+        for (spec, nodes, reason) in [
             ("planet=aws5", 6, "has 5 sites"),
             ("planet=mars", 3, "planet `mars`"),
             ("cut=2", 3, "`cut=2` is not one of"),
@@ -254,7 +254,7 @@ mod tests {
         ] {
             let error = Links::new(Some(spec), nodes).expect_err(spec);
             assert!(error.is::<crate::exit_status::Refusal>());
-            assert!(error.to_string().contains(why), "{error}");
+            assert!(error.to_string().contains(reason), "{error}");
             assert_eq!(error.to_string().lines().count(), 1);
         }
     }

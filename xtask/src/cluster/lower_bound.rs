@@ -80,14 +80,14 @@ pub(crate) fn of(
         Durability::Memory => 0,
     };
     let (round_trips, sync_us) = (1 + cost.delays / 2, sync.as_secs_f64() * 1e6);
-    let least_us = round_trips as f64 * round_trip_us + syncs as f64 * sync_us;
+    let min_us = round_trips as f64 * round_trip_us + syncs as f64 * sync_us;
     Ok(Some(Floor {
         round_trips,
         round_trip_us,
         syncs,
         sync_us,
-        least_us,
-        ratio: writes.p50 as f64 / least_us,
+        least_us: min_us,
+        ratio: writes.p50 as f64 / min_us,
     }))
 }
 
@@ -163,30 +163,30 @@ pub(crate) fn disk_bandwidth(directory: &Path, logs: usize, span: Duration) -> i
     let path = |log| directory.join(format!("bandwidth-{}-{log}", std::process::id()));
     let files = (0..logs).map(|log| ProbeFile::create(&path(log), LARGE_WRITE));
     let files = files.collect::<io::Result<Vec<_>>>()?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let fill = |probe: ProbeFile| {
         let mut bytes = 0;
         for number in (0..LARGE_WRITES).cycle() {
             bytes += probe.write(number)?;
             probe.file.sync()?;
-            if began.elapsed() >= span {
+            if started_at.elapsed() >= span {
                 break;
             }
         }
         // Deleting the file takes time, too.
-        Ok((bytes, began.elapsed()))
+        Ok((bytes, started_at.elapsed()))
     };
     let written: io::Result<Vec<_>> = std::thread::scope(|scope| {
         let spawn = |probe| scope.spawn(move || fill(probe));
         let writers: Vec<_> = files.into_iter().map(spawn).collect();
-        let ended = writers.into_iter().map(|writer| writer.join());
-        ended
-            .map(|ended| ended.map_err(|_| io::Error::other(PANICKED))?)
+        let results = writers.into_iter().map(|writer| writer.join());
+        results
+            .map(|result| result.map_err(|_| io::Error::other(PANICKED))?)
             .collect()
     });
     let (bytes, times): (Vec<usize>, Vec<Duration>) = written?.into_iter().unzip();
-    let took = times.into_iter().max().unwrap_or(span);
-    Ok(bytes.into_iter().sum::<usize>() as f64 / took.as_secs_f64())
+    let elapsed = times.into_iter().max().unwrap_or(span);
+    Ok(bytes.into_iter().sum::<usize>() as f64 / elapsed.as_secs_f64())
 }
 
 /// Writes a block into preallocated space and syncs it, as a log does, until it is stopped; at least once.
@@ -197,10 +197,10 @@ fn time_syncs(path: &Path, stopped: &mpsc::Receiver<()>) -> io::Result<Vec<Durat
     file.sync()?;
     let mut times = Vec::new();
     loop {
-        let began = Instant::now();
+        let started_at = Instant::now();
         write(times.len())?;
         file.sync()?;
-        times.push(began.elapsed());
+        times.push(started_at.elapsed());
         match stopped.recv_timeout(PAUSE) {
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             Ok(()) | Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(times),
@@ -225,11 +225,11 @@ mod tests {
             let sync = Duration::from_micros(90);
             of(Catalogue::of::<Shipped>(), run, 60.0, sync).expect("it can be counted")
         };
-        for (algorithm, least) in [("raft", 210.0), ("paxos", 360.0), ("twophase", 300.0)] {
+        for (algorithm, min) in [("raft", 210.0), ("paxos", 360.0), ("twophase", 300.0)] {
             run.algorithm = algorithm.to_owned();
             let floor = floor(&run).expect("it is an algorithm");
-            assert_eq!(floor.least_us, least, "{algorithm}");
-            assert_eq!(floor.ratio, 900.0 / least);
+            assert_eq!(floor.least_us, min, "{algorithm}");
+            assert_eq!(floor.ratio, 900.0 / min);
         }
         run.coordinator = Some("replicated".to_owned());
         assert_eq!(

@@ -28,7 +28,7 @@ use tokio::{
 /// Timeout for the final reads, in addition to the slack of the links and several elections.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reading shows its progress after this long.
-const QUICK: Duration = Duration::from_secs(2);
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 /// Interval at which a run checks its processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -50,9 +50,9 @@ pub(crate) struct Job<'a> {
 /// If nodes do not start or exit unexpectedly, or a fault cannot be injected.
 pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let contract = job.catalogue.contract(&job.plan.name);
-    let starting = Instant::now();
+    let launched_at = Instant::now();
     let mut nodes = Nodes::start(job.plan, job.parent, job.hosts).await?;
-    let start_time = starting.elapsed();
+    let start_time = launched_at.elapsed();
     // The round-trip times to remote machines are known only now.
     let plan = &job.plan.with_slack(nodes.slack());
     let job = &Job { plan, ..*job };
@@ -60,8 +60,8 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let load = Arc::new(spec.build(|link| nodes.client_behind(link))?);
     nodes.connected(plan).await?;
     // Bootstrapping syncs for each group, as opening did, so a slow disk prolongs both.
-    let within = plan.startup_timeout(nodes.slack()) + 4 * start_time;
-    serve(&load, &mut nodes, within).await?;
+    let timeout = plan.startup_timeout(nodes.slack()) + 4 * start_time;
+    serve(&load, &mut nodes, timeout).await?;
     if contract == Contract::ReplicatedLog {
         nodes.spread_leaders(plan.groups, plan.nodes).await;
     }
@@ -91,7 +91,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         clients.spawn(load::observe(Arc::clone(&load), load.observer()?));
     }
     let injector = FaultInjector::new(plan, plan.links.clone(), job.catalogue);
-    let Driven {
+    let WindowResults {
         mut injector,
         recoveries,
         before,
@@ -103,7 +103,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     generators.collect(&load).await?;
     load.backlog.check()?;
     let is_shared = had_neighbours || neighbours::are_there();
-    let parted = nodes.lost_each_other(plan).await;
+    let disconnection = nodes.lost_each_other(plan).await;
     end_faults(plan, &load, &mut nodes, &mut injector).await?;
     injector.settle(&mut nodes).await?;
     let missed = injector.missed().to_vec();
@@ -112,7 +112,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let outages = Arc::clone(&load.outages);
     let load = Arc::into_inner(load).context("every client has ended")?;
     let records = load.records.close();
-    let Judged {
+    let CheckedRecords {
         records,
         check,
         uncompared,
@@ -127,7 +127,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     };
     nodes.stop().await?;
     super::history::export(plan, &records)?;
-    let seen = Observations {
+    let observations = Observations {
         contract,
         refused,
         missed,
@@ -137,9 +137,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         misplaced,
         idle_cores,
     };
-    let mut run = figures(plan, &records, seen, &before, &after);
-    if let Some(parted) = parted {
-        run.verdict.refuse(parted);
+    let mut run = figures(plan, &records, observations, &before, &after);
+    if let Some(disconnection) = disconnection {
+        run.verdict.refuse(disconnection);
     }
     run.verdict.reasons.extend(unread.or(uncompared));
     run.verdict.reasons.extend(free_syncs(job).await);
@@ -167,8 +167,8 @@ async fn read_again(
     // A minority may be unresponsive, and each such node costs a timeout.
     let silent = u32::from(plan.nodes) / 2 * plan.window.timeout;
     let elections = 3 * plan.election_timeout.unwrap_or_default();
-    let within = READ_BACK_TIMEOUT + load.slack + elections + silent;
-    let unread = read_written(load, &plan.title(), within).await?;
+    let timeout = READ_BACK_TIMEOUT + load.slack + elections + silent;
+    let unread = read_written(load, &plan.title(), timeout).await?;
     let Some(unread) = unread.map(|keys| format!("{keys} could not be read at the end")) else {
         return Ok((unobserved, None));
     };
@@ -210,7 +210,7 @@ pub(super) fn in_memory(parent: &Path) -> Option<String> {
 }
 
 /// The clients' records and the result of checking them.
-struct Judged {
+struct CheckedRecords {
     records: ClientRecords,
     check: Option<model::CheckReport>,
     /// A warning that nodes were not compared with each other.
@@ -224,7 +224,7 @@ async fn judge(
     nodes: &Nodes,
     records: ClientRecords,
     unchecked: Option<String>,
-) -> anyhow::Result<Judged> {
+) -> anyhow::Result<CheckedRecords> {
     let is_sharded = plan.shards.is_some();
     if contract == Contract::AtomicCommit && !is_sharded {
         let audit = match plan.check {
@@ -235,35 +235,35 @@ async fn judge(
             .as_ref()
             .and_then(|audit| audit.uncompared(plan.nodes));
         let check = audit.map(|audit| audit::judge(plan.nodes, records.transfers(), audit));
-        return Ok(Judged {
+        return Ok(CheckedRecords {
             records,
             check,
             uncompared,
         });
     }
-    let judged = interrupt::computed(move || {
+    let verdict = interrupt::computed(move || {
         let check = match is_sharded {
             true => verify::serializable(&records, unchecked),
             false => verify::judge(&records, unchecked),
         };
-        Judged {
+        CheckedRecords {
             records,
             check,
             uncompared: None,
         }
     });
-    judged.await
+    verdict.await
 }
 
 /// Preloads the keys, and shows progress.
 async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
     let keys = load.workload.keys;
     let mut progress = Progress::new(format!("{title}, preloading keys"), keys, "keys");
-    let began = Instant::now();
+    let started_at = Instant::now();
     load::fill(load, &mut |written| progress.at(written, "")).await?;
     progress.end(&format!(
         "{keys} keys written in {:.1} s, before anything is measured",
-        began.elapsed().as_secs_f64()
+        started_at.elapsed().as_secs_f64()
     ));
     Ok(())
 }
@@ -272,23 +272,26 @@ async fn fill(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> 
 async fn read_written(
     load: &Arc<Load<Connections>>,
     title: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Option<String>> {
-    let (mut progress, began) = (None::<Progress>, Instant::now());
-    let mut at = |key: usize, keys: usize| {
-        if began.elapsed() > QUICK {
-            let what = || format!("{title}, reading the keys back");
+    let (mut progress, started_at) = (None::<Progress>, Instant::now());
+    let mut on_progress = |key: usize, keys: usize| {
+        if started_at.elapsed() > PROGRESS_DELAY {
+            let label = || format!("{title}, reading the keys back");
             let progress =
-                progress.get_or_insert_with(|| Progress::new(what(), keys as u64, "keys"));
+                progress.get_or_insert_with(|| Progress::new(label(), keys as u64, "keys"));
             progress.at(key as u64, "");
         }
     };
     let unread = match load.groups.shards() {
-        Some(_) => load::read_all(load, within, &mut at).await?,
-        None => load::read_written(load, within, &mut at).await?,
+        Some(_) => load::read_all(load, timeout, &mut on_progress).await?,
+        None => load::read_written(load, timeout, &mut on_progress).await?,
     };
     if let Some(progress) = progress {
-        progress.end(&format!("done in {:.1} s", began.elapsed().as_secs_f64()));
+        progress.end(&format!(
+            "done in {:.1} s",
+            started_at.elapsed().as_secs_f64()
+        ));
     }
     Ok(unread)
 }
@@ -317,7 +320,7 @@ async fn serve(
 }
 
 /// Results of the measured window.
-struct Driven {
+struct WindowResults {
     injector: FaultInjector,
     recoveries: Recoveries,
     before: Costs,
@@ -334,15 +337,15 @@ async fn drive(
     load: &Arc<Load<Connections>>,
     nodes: &mut Nodes,
     mut injector: FaultInjector,
-) -> anyhow::Result<Driven> {
-    let measuring = load.began + plan.window.warmup;
+) -> anyhow::Result<WindowResults> {
+    let window_start = load.began + plan.window.warmup;
     let end = load.began + plan.window.end();
     let mut progress = Progress::new(
         plan.title(),
         plan.window.end().as_millis().try_into().unwrap_or(u64::MAX),
         "ms",
     );
-    watch(load, nodes, &injector, &mut progress, measuring).await?;
+    watch(load, nodes, &injector, &mut progress, window_start).await?;
     let before = nodes.costs().await;
     let is_fault_free = plan.faults.faults.is_empty();
     let rounds = match is_fault_free {
@@ -356,44 +359,51 @@ async fn drive(
     let mut probes = JoinSet::new();
     let (operator, outages) = (Arc::clone(nodes.operator()), Arc::clone(&load.outages));
     let mut watcher = Watcher::new(operator, plan.processes(), outages, load.began);
-    let within = |moment: &Moment| moment.at <= plan.window.measured;
-    for moment in injector.moments().into_iter().filter(within) {
-        watch(load, nodes, &injector, &mut progress, measuring + moment.at).await?;
-        let strikes = moment.is_injection();
-        let led = match strikes && load.contract != Contract::Register {
+    let is_in_window = |moment: &Moment| moment.at <= plan.window.measured;
+    for moment in injector.moments().into_iter().filter(is_in_window) {
+        watch(
+            load,
+            nodes,
+            &injector,
+            &mut progress,
+            window_start + moment.at,
+        )
+        .await?;
+        let is_injection = moment.is_injection();
+        let leaders = match is_injection && load.contract != Contract::Register {
             true => nodes.leaders().await,
             false => BTreeMap::new(),
         };
         // Without a leader, the target is the node to which most clients send.
-        let favourite = load
+        let preferred_node = load
             .current_node()
             .filter(|_| load.contract == Contract::Register);
         let since = |moment: Duration| moment.saturating_sub(plan.window.warmup);
-        let mut targets = match strikes && !injector.is_late(since(load.now())) {
+        let mut targets = match is_injection && !injector.is_late(since(load.now())) {
             true => {
                 injector
-                    .select_targets(moment.fault, nodes, favourite)
+                    .select_targets(moment.fault, nodes, preferred_node)
                     .await?
             }
             false => Vec::new(),
         };
-        let began = load.now();
+        let started_at = load.now();
         // Selecting the targets may have waited for an election.
-        if injector.is_late(since(began)) {
+        if injector.is_late(since(started_at)) {
             targets.clear();
         }
         // A fault without targets has no outage, and does not end the previous fault's.
-        let strikes = !targets.is_empty();
-        let has_delayed_effect = strikes && injector.has_delayed_effect(moment.fault);
+        let is_injection = !targets.is_empty();
+        let has_delayed_effect = is_injection && injector.has_delayed_effect(moment.fault);
         if has_delayed_effect {
-            load.outages.begins(moment.fault, began);
-            watcher.on_fault(moment.fault, began, targets.clone(), &led);
+            load.outages.begins(moment.fault, started_at);
+            watcher.on_fault(moment.fault, started_at, targets.clone(), &leaders);
         }
         injector
-            .act(moment, since(began), targets.clone(), nodes)
+            .act(moment, since(started_at), targets.clone(), nodes)
             .await?;
         load.reach(nodes.addresses());
-        if strikes {
+        if is_injection {
             // Operations that began during the injection may not be affected.
             let injected_at = load.now();
             load.outages.struck(moment.fault, injected_at);
@@ -403,7 +413,7 @@ async fn drive(
                     survivors.retain(|node| node.0 <= plan.nodes && !targets.contains(node));
                     watcher.watch_in_doubt(moment.fault, injected_at, survivors);
                 }
-                watcher.on_fault(moment.fault, injected_at, targets, &led);
+                watcher.on_fault(moment.fault, injected_at, targets, &leaders);
             }
             probes.spawn(load::probe(Arc::clone(load), moment.fault));
         }
@@ -422,7 +432,7 @@ async fn drive(
     };
     probes.shutdown().await;
     progress.end("measured");
-    Ok(Driven {
+    Ok(WindowResults {
         injector,
         recoveries: watcher.end(),
         before,
@@ -439,8 +449,8 @@ async fn end_faults(
     nodes: &mut Nodes,
     injector: &mut FaultInjector,
 ) -> anyhow::Result<()> {
-    let beyond = |moment: &Moment| moment.at > plan.window.measured;
-    for moment in injector.moments().into_iter().filter(beyond) {
+    let is_after_window = |moment: &Moment| moment.at > plan.window.measured;
+    for moment in injector.moments().into_iter().filter(is_after_window) {
         injector.act(moment, moment.at, Vec::new(), nodes).await?;
         load.reach(nodes.addresses());
     }
@@ -477,8 +487,8 @@ async fn drain(
     nodes: &mut Nodes,
     injector: &FaultInjector,
 ) -> anyhow::Result<()> {
-    while let Some(ended) = clients.join_next().await {
-        ended.context("a client panicked")?;
+    while let Some(result) = clients.join_next().await {
+        result.context("a client panicked")?;
         check_processes(nodes, injector)?;
     }
     Ok(())

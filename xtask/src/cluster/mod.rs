@@ -89,7 +89,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let signals = interrupt::Handler::install()?;
     out::try_out(&parent(), keeps_logs)?;
     let directory = match &flags.out {
-        Some(given) => ReportDir::given(given)?,
+        Some(requested) => ReportDir::given(requested)?,
         None => ReportDir::new()?,
     };
     crate::output::eshowln!("seed {seed}");
@@ -112,13 +112,13 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let shells = OpenShells::default();
     let work = async {
         let hosts = Hosts::open(&specs, &flags.ssh, &shells).await?;
-        let todo = RunSet {
+        let run_set = RunSet {
             flags,
             catalogue,
             plans: &plans,
             hosts: &hosts,
         };
-        all(&todo, seed, &directory.path).await
+        all(&run_set, seed, &directory.path).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
     signals.run_then(work, shells.clone().ended())
@@ -165,9 +165,9 @@ impl ReportDir {
     /// Creates a directory named after the current time.
     pub(crate) fn new() -> anyhow::Result<Self> {
         let directory = parent().join(out::utc_now());
-        let made = out::make_new(&directory).with_context(|| cannot_make(&directory));
+        let created = out::make_new(&directory).with_context(|| cannot_make(&directory));
         Ok(Self {
-            path: made.map_err(refused)?,
+            path: created.map_err(refused)?,
             is_new: true,
         })
     }
@@ -176,8 +176,8 @@ impl ReportDir {
     ///
     /// # Errors
     /// A refusal when it cannot be made.
-    pub(crate) fn given(given: &Path) -> anyhow::Result<Self> {
-        let path = out::directory(given)?.to_owned();
+    pub(crate) fn given(requested: &Path) -> anyhow::Result<Self> {
+        let path = out::directory(requested)?.to_owned();
         let is_new = !path.exists();
         std::fs::create_dir_all(&path)
             .with_context(|| cannot_make(&path))
@@ -226,14 +226,14 @@ impl<'a> RunSet<'a> {
 }
 
 /// Runs all plans, one after another, and reports.
-async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u8> {
+async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u8> {
     let RunSet {
         flags,
         catalogue,
         plans,
         hosts,
         ..
-    } = *todo;
+    } = *run_set;
     let parent = parent();
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
@@ -260,8 +260,8 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
             needs_first_look = false;
         }
         let probe = has_floors.then(|| SyncProbe::start(&parent));
-        let job = todo.job(plan, &parent);
-        let (ended, error) = match flags.search {
+        let job = run_set.job(plan, &parent);
+        let (result, error) = match flags.search {
             // No rate is searched for a baseline.
             Some(bound) if Baseline::named(&plan.name).is_none() => {
                 let Searched {
@@ -278,12 +278,12 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
             }
         };
         let sync = probe.and_then(sync_time);
-        if ended.iter().any(has_failed) {
+        if result.iter().any(has_failed) {
             status = FAILED;
         }
         // If there is an error, the last run was aborted.
-        let complete = ended.len() - usize::from(error.is_some());
-        for run in &ended[..complete] {
+        let complete = result.len() - usize::from(error.is_some());
+        for run in &result[..complete] {
             if !flags.json {
                 crate::output::eshowln!("{}", run.preview());
             } else if has_failed(run) {
@@ -295,8 +295,8 @@ async fn all(todo: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u
         if let Some(error) = error {
             crate::output::eshowln!("error: {}: {}", plan.title(), one_line(&error));
         }
-        syncs.extend(ended.iter().map(|_| sync));
-        runs.extend(ended);
+        syncs.extend(result.iter().map(|_| sync));
+        runs.extend(result);
     }
     add_lower_bounds(catalogue, &mut runs, &syncs);
     let report = report(runs, searches);
@@ -368,9 +368,9 @@ async fn measured(job: &Job<'_>) -> (Run, Option<anyhow::Error>) {
 /// The median of a probe's syncs. On failure the run lacks only its lower bound.
 fn sync_time(probe: SyncProbe) -> Option<Duration> {
     let median = probe.median();
-    let told = median
+    let sync_time = median
         .inspect_err(|error| crate::output::eshowln!("warning: no floor for the latency: {error}"));
-    told.ok()
+    sync_time.ok()
 }
 
 /// Adds the lower bound to every run whose syncs were timed.
@@ -382,8 +382,8 @@ fn add_lower_bounds(catalogue: Catalogue, runs: &mut [Run], syncs: &[Option<Dura
         if let (true, Some(sync)) = (run.verdict.valid, sync) {
             match lower_bound::of(catalogue, run, round_trip, *sync) {
                 Ok(floor) => run.floor = floor,
-                Err(why) => {
-                    crate::output::eshowln!("warning: no floor for {}: {why}", run.algorithm)
+                Err(error) => {
+                    crate::output::eshowln!("warning: no floor for {}: {error}", run.algorithm)
                 }
             }
         }
@@ -409,16 +409,16 @@ mod tests {
     fn a_new_directory_without_a_report_goes_again() {
         let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("out");
-        let made = || ReportDir::given(&path).expect("the parent is ours");
-        drop(made());
+        let create = || ReportDir::given(&path).expect("the parent is ours");
+        drop(create());
         assert!(!path.exists());
-        let directory = made();
+        let directory = create();
         std::fs::write(path.join("report.json"), "{}").expect("it is ours");
         drop(directory);
         assert!(path.join("report.json").exists());
-        // It was there before.
+        // The directory existed before the command.
         std::fs::remove_file(path.join("report.json")).expect("it is ours");
-        drop(made());
+        drop(create());
         assert!(path.exists());
     }
 

@@ -74,11 +74,11 @@ mod tests {
             .spawn()
             .expect("there is a shell");
         let are_found = are_there();
-        let listed = from_ps();
+        let processes = from_ps();
         drop(node.stdin.take());
         node.wait().expect("it ends");
         assert!(are_found);
-        match listed {
+        match processes {
             Some(lines) => assert!(lines.iter().any(|line| command_of(line) == Some(1))),
             None => crate::output::showln!("skipped: ps is not installed"),
         }

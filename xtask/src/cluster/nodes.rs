@@ -71,15 +71,15 @@ pub(crate) struct Nodes {
 }
 
 /// A node that has started, and does not know the others yet.
-pub(crate) struct Listening {
+pub(crate) struct ListeningNode {
     child: Child,
-    place: NodeAddress,
+    address: NodeAddress,
 }
 
-impl Listening {
+impl ListeningNode {
     async fn of(mut child: Child) -> anyhow::Result<Self> {
-        let place = child.ready(READY_TIMEOUT).await?;
-        Ok(Self { child, place })
+        let address = child.ready(READY_TIMEOUT).await?;
+        Ok(Self { child, address })
     }
 }
 
@@ -94,8 +94,8 @@ impl Nodes {
         let name = format!("{}-{:x}", plan.name, rand::random::<u32>());
         let validity = VALIDITY + 2 * plan.window.end();
         let cluster = ClusterId(rand::random());
-        let ever = plan.processes().max(plan.faults.last_added());
-        certs::write(directory.path(), cluster, ever, validity)?;
+        let max_nodes = plan.processes().max(plan.faults.last_added());
+        certs::write(directory.path(), cluster, max_nodes, validity)?;
         let links = &plan.links;
         let emulated = !links.are_bare() || plan.faults.need_links();
         let mut nodes = Self {
@@ -129,16 +129,16 @@ impl Nodes {
     /// Waits until all nodes listen, and sends each the addresses of the others.
     async fn introduce(&mut self) -> anyhow::Result<()> {
         let children = &mut self.children;
-        let mut places = Vec::new();
+        let mut node_addresses = Vec::new();
         for child in children.values_mut() {
-            places.push(child.ready(READY_TIMEOUT).await?);
+            node_addresses.push(child.ready(READY_TIMEOUT).await?);
         }
         for child in children.values_mut() {
-            child.introduce(&places).await?;
+            child.introduce(&node_addresses).await?;
         }
-        let addresses: BTreeMap<_, _> = places
+        let addresses: BTreeMap<_, _> = node_addresses
             .iter()
-            .map(|place| (NodeId(place.node), place.address))
+            .map(|address| (NodeId(address.node), address.address))
             .collect();
         let operator = client(
             Role::Operator,
@@ -261,9 +261,9 @@ impl Nodes {
     /// Reads the counters of nodes that are about to stop, skipping any node that does not respond
     /// in time.
     pub(super) async fn keep_counters(&mut self, nodes: &[NodeId]) {
-        let within = COUNTERS_TIMEOUT + 2 * self.away;
+        let time_limit = COUNTERS_TIMEOUT + 2 * self.away;
         for node in nodes {
-            if let Ok(Some(inspection)) = timeout(within, self.inspect(*node)).await {
+            if let Ok(Some(inspection)) = timeout(time_limit, self.inspect(*node)).await {
                 self.last_counters.insert(*node, inspection.counters());
             }
         }
@@ -272,8 +272,8 @@ impl Nodes {
     /// An error for the first node that exited unexpectedly.
     pub(crate) fn unexpected_exit(&mut self) -> Option<anyhow::Error> {
         self.children.values_mut().find_map(|child| {
-            let how = child.ended()?;
-            Some(child.error_with_log(&how))
+            let exit_description = child.ended()?;
+            Some(child.error_with_log(&exit_description))
         })
     }
 
@@ -291,8 +291,8 @@ impl Nodes {
     /// # Errors
     /// If it is not running, or exits with an error.
     pub(crate) async fn halt(&mut self, node: NodeId) -> anyhow::Result<()> {
-        let within = STOP_TIMEOUT + self.slack;
-        self.retire(node).await?.stop(within).await
+        let timeout = STOP_TIMEOUT + self.slack;
+        self.retire(node).await?.stop(timeout).await
     }
 
     /// Waits for disk faults to kill these processes, and returns those that died during a write. A
@@ -340,15 +340,15 @@ impl Nodes {
     /// # Errors
     /// If the node is not running, or rejects the command.
     pub(crate) async fn disk(&mut self, node: NodeId, command: &str) -> anyhow::Result<bool> {
-        let (is_stopped, within) = (self.stopped.contains_key(&node), self.inspect_timeout());
+        let (is_stopped, timeout) = (self.stopped.contains_key(&node), self.inspect_timeout());
         let child = self.children.get_mut(&node);
         let child = child.ok_or_else(|| anyhow!("node {node} does not run"))?;
         if !is_stopped {
-            return child.disk(command, within).await;
+            return child.disk(command, timeout).await;
         }
         // Resume the process just long enough to respond, or until this fault kills it.
         child.signal(Signal::CONT)?;
-        let response = child.disk(command, within).await;
+        let response = child.disk(command, timeout).await;
         match command.starts_with("torn") || command.starts_with("lost") {
             true => drop(self.stopped.remove(&node)),
             false => child.signal(Signal::STOP)?,
@@ -362,8 +362,8 @@ impl Nodes {
         let stopped = &mut self.stopped;
         self.children.retain(|node, child| match child.ended() {
             None => true,
-            Some(how) => {
-                crashed.insert(*node, child.error_with_log(&how).to_string());
+            Some(exit_description) => {
+                crashed.insert(*node, child.error_with_log(&exit_description).to_string());
                 stopped.remove(node);
                 retired.count(*node, None);
                 retired.add_usage(None);
@@ -415,13 +415,13 @@ impl Nodes {
     pub(crate) async fn begin_restart(
         &mut self,
         node: NodeId,
-    ) -> anyhow::Result<impl Future<Output = anyhow::Result<Listening>> + use<>> {
+    ) -> anyhow::Result<impl Future<Output = anyhow::Result<ListeningNode>> + use<>> {
         if self.children.contains_key(&node) {
             return Err(anyhow!("node {node} runs already"));
         }
         let mut config = self.config(node)?;
         config.listen = self.addresses[&node];
-        Ok(Listening::of(self.begin(config, None).await?))
+        Ok(ListeningNode::of(self.begin(config, None).await?))
     }
 
     fn config(&self, node: NodeId) -> anyhow::Result<Config> {
@@ -440,7 +440,7 @@ impl Nodes {
     /// Starts a node while others run.
     async fn launch(&mut self, config: &Config) -> anyhow::Result<()> {
         let child = self.begin(config.clone(), None).await?;
-        self.admit(Listening::of(child).await?).await.map(drop)
+        self.admit(ListeningNode::of(child).await?).await.map(drop)
     }
 
     /// Sends a node the addresses of the others, and returns its ID.
@@ -449,12 +449,15 @@ impl Nodes {
     /// If it has exited meanwhile.
     pub(crate) async fn admit(
         &mut self,
-        Listening { mut child, place }: Listening,
+        ListeningNode {
+            mut child,
+            address: place,
+        }: ListeningNode,
     ) -> anyhow::Result<NodeId> {
         let node = NodeId(place.node);
         self.addresses.insert(node, place.address);
         self.operator().set_address(node, place.address);
-        let places: Vec<_> = self
+        let addresses: Vec<_> = self
             .addresses
             .iter()
             .map(|(node, address)| NodeAddress {
@@ -462,7 +465,7 @@ impl Nodes {
                 address: *address,
             })
             .collect();
-        child.introduce(&places).await?;
+        child.introduce(&addresses).await?;
         self.children.insert(node, child);
         Ok(node)
     }
@@ -489,13 +492,13 @@ impl Nodes {
     /// The first node that exited with an error, with its output.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         let children = std::mem::take(&mut self.children);
-        let within = STOP_TIMEOUT + self.slack;
-        let mut stopping = tokio::task::JoinSet::new();
+        let timeout = STOP_TIMEOUT + self.slack;
+        let mut stop_tasks = tokio::task::JoinSet::new();
         for (_, mut child) in children {
-            stopping.spawn(async move { child.stop(within).await });
+            stop_tasks.spawn(async move { child.stop(timeout).await });
         }
-        let ended = stopping.join_all().await;
-        ended.into_iter().collect()
+        let results = stop_tasks.join_all().await;
+        results.into_iter().collect()
     }
 }
 
@@ -545,12 +548,12 @@ impl Nodes {
 
     /// The end of the nodes' standard error, for an error message.
     pub(crate) fn stderr_tail(&self) -> String {
-        let words = self.children.values().filter_map(Child::stderr_tail);
-        let words: Vec<_> = words.collect();
-        if words.is_empty() {
+        let tails = self.children.values().filter_map(Child::stderr_tail);
+        let tails: Vec<_> = tails.collect();
+        if tails.is_empty() {
             "the nodes logged nothing".to_owned()
         } else {
-            words.join("; ")
+            tails.join("; ")
         }
     }
 }

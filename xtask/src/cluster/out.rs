@@ -32,29 +32,29 @@ const TARGET: &str = "CARGO_TARGET_DIR";
 
 /// The directory for all build output, measurements and charts.
 pub(crate) fn target() -> PathBuf {
-    let (here, tree) = here_and_tree();
-    target_in(&here, &tree, env::var_os(TARGET))
+    let (current_dir, tree) = here_and_tree();
+    target_in(&current_dir, &tree, env::var_os(TARGET))
 }
 
 /// The source tree, if the tool is used there. An installed tool must not write into the source from which it was built.
 pub(crate) fn tree_in_use() -> Option<PathBuf> {
-    let (here, tree) = here_and_tree();
-    source().and(here.starts_with(&tree).then_some(tree))
+    let (current_dir, tree) = here_and_tree();
+    source().and(current_dir.starts_with(&tree).then_some(tree))
 }
 
 fn here_and_tree() -> (PathBuf, PathBuf) {
-    let here = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+    let current_dir = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
     let tree = root();
-    (here, tree.canonicalize().unwrap_or(tree))
+    (current_dir, tree.canonicalize().unwrap_or(tree))
 }
 
-/// The directory `named`, if given. Otherwise `target` in the source tree if the tool is
+/// The `configured` directory, if any. Otherwise `target` in the source tree if the tool is
 /// [used there](tree_in_use), or else in the current directory.
-fn target_in(here: &Path, tree: &Path, named: Option<OsString>) -> PathBuf {
-    match named.filter(|directory| !directory.is_empty()) {
-        Some(directory) => here.join(directory),
-        None if here.starts_with(tree) => tree.join("target"),
-        None => here.join("target"),
+fn target_in(current_dir: &Path, tree: &Path, configured: Option<OsString>) -> PathBuf {
+    match configured.filter(|directory| !directory.is_empty()) {
+        Some(directory) => current_dir.join(directory),
+        None if current_dir.starts_with(tree) => tree.join("target"),
+        None => current_dir.join("target"),
     }
 }
 
@@ -69,8 +69,10 @@ pub(crate) fn parent() -> PathBuf {
 /// # Errors
 /// A refusal that names the remedy, because the source tree may be read-only.
 pub(crate) fn make(directory: &Path) -> anyhow::Result<()> {
-    let made = fs::create_dir_all(directory);
-    made.map_err(|error| elsewhere(format!("cannot create {}: {error}", directory.display())))
+    let created = fs::create_dir_all(directory);
+    created.map_err(|error| {
+        unsuitable_directory(format!("cannot create {}: {error}", directory.display()))
+    })
 }
 
 /// Checks that nodes can store their files under `parent`, including their logs if `durable`.
@@ -79,8 +81,8 @@ pub(crate) fn make(directory: &Path) -> anyhow::Result<()> {
 /// A refusal that names the remedy.
 pub(super) fn try_out(parent: &Path, durable: bool) -> anyhow::Result<()> {
     make(parent)?;
-    let tried = TempDir::new(parent, "try").and_then(|directory| {
-        keeps_rights(directory.path())?;
+    let probe = TempDir::new(parent, "try").and_then(|directory| {
+        check_mode_preserved(directory.path())?;
         match durable {
             // Shared directories of virtual machines may not support this.
             true => File::open(directory.path())?
@@ -89,12 +91,12 @@ pub(super) fn try_out(parent: &Path, durable: bool) -> anyhow::Result<()> {
             false => Ok(()),
         }
     });
-    tried.map_err(|error| elsewhere(one_line(&error)))
+    probe.map_err(|error| unsuitable_directory(one_line(&error)))
 }
 
 /// Checks that a private directory has kept its mode. On a file system without permissions, other
 /// users could read the keys, and nodes reject such keys.
-fn keeps_rights(directory: &Path) -> anyhow::Result<()> {
+fn check_mode_preserved(directory: &Path) -> anyhow::Result<()> {
     let mode = fs::metadata(directory)?.permissions().mode() & 0o777;
     anyhow::ensure!(
         mode & 0o077 == 0,
@@ -104,9 +106,9 @@ fn keeps_rights(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn elsewhere(what: String) -> anyhow::Error {
+fn unsuitable_directory(problem: String) -> anyhow::Error {
     refusal(format!(
-        "{what}; set {TARGET} to a directory on a local disk"
+        "{problem}; set {TARGET} to a directory on a local disk"
     ))
 }
 
@@ -116,15 +118,15 @@ fn elsewhere(what: String) -> anyhow::Error {
 /// # Errors
 /// When it cannot be made.
 pub(super) fn make_new(directory: &Path) -> io::Result<PathBuf> {
-    let mut made = directory.to_owned();
+    let mut candidate = directory.to_owned();
     for number in 2.. {
-        match fs::create_dir(&made) {
+        match fs::create_dir(&candidate) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 let mut name = directory.as_os_str().to_owned();
                 name.push(format!("-{number}"));
-                made = name.into();
+                candidate = name.into();
             }
-            result => return result.map(|()| made),
+            result => return result.map(|()| candidate),
         }
     }
     unreachable!("some number is free")
@@ -134,13 +136,13 @@ pub(super) fn make_new(directory: &Path) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// A refusal for a leading `~`, which shells do not expand in `--out=~/reports`.
-pub(super) fn directory(given: &Path) -> anyhow::Result<&Path> {
-    match given.to_string_lossy().starts_with('~') {
+pub(super) fn directory(requested: &Path) -> anyhow::Result<&Path> {
+    match requested.to_string_lossy().starts_with('~') {
         true => Err(refusal(format!(
             "--out {}: `~` is not expanded: write the full path",
-            given.display()
+            requested.display()
         ))),
-        false => Ok(given),
+        false => Ok(requested),
     }
 }
 
@@ -155,27 +157,25 @@ pub(crate) fn command_line() -> String {
 }
 
 /// Converts lossily, because a path need not be valid UTF-8.
-fn texts(words: impl Iterator<Item = OsString>) -> Vec<String> {
-    words
-        .map(|word| word.to_string_lossy().into_owned())
-        .collect()
+fn texts(args: impl Iterator<Item = OsString>) -> Vec<String> {
+    args.map(|arg| arg.to_string_lossy().into_owned()).collect()
 }
 
-fn line_of(words: &[String]) -> String {
+fn line_of(args: &[String]) -> String {
     let mut line = "cargo xtask".to_owned();
-    for word in words {
+    for arg in args {
         line.push(' ');
-        line.push_str(&quoted(word));
+        line.push_str(&quoted(arg));
     }
     line
 }
 
-fn command_of(words: impl Iterator<Item = OsString>, seed: u64) -> String {
-    let words = texts(words);
-    let mut line = line_of(&words);
-    if !words
+fn command_of(args: impl Iterator<Item = OsString>, seed: u64) -> String {
+    let args = texts(args);
+    let mut line = line_of(&args);
+    if !args
         .iter()
-        .any(|word| word == "--seed" || word.starts_with("--seed="))
+        .any(|arg| arg == "--seed" || arg.starts_with("--seed="))
     {
         line.push_str(&format!(" --seed {seed}"));
     }
@@ -219,12 +219,16 @@ mod tests {
 
     #[test]
     fn an_installed_tool_writes_where_it_is_used() {
-        let target = |here: &str, named: Option<&str>| {
-            let target = target_in(here.as_ref(), "/src/tree".as_ref(), named.map(Into::into));
+        let target = |current_dir: &str, configured: Option<&str>| {
+            let target = target_in(
+                current_dir.as_ref(),
+                "/src/tree".as_ref(),
+                configured.map(Into::into),
+            );
             target.to_str().expect("it is text").to_owned()
         };
-        for here in ["/src/tree", "/src/tree/raft/src"] {
-            assert_eq!(target(here, None), "/src/tree/target");
+        for current_dir in ["/src/tree", "/src/tree/raft/src"] {
+            assert_eq!(target(current_dir, None), "/src/tree/target");
         }
         assert_eq!(target("/home/me", None), "/home/me/target");
         assert_eq!(target("/home/me", Some("")), "/home/me/target");
@@ -235,10 +239,10 @@ mod tests {
     #[test]
     fn a_directory_that_others_can_read_holds_no_keys() {
         let directory = TempDir::new(&env::temp_dir(), "xtask-rights").expect("a directory");
-        keeps_rights(directory.path()).expect("it is for its owner");
+        check_mode_preserved(directory.path()).expect("it is for its owner");
         let fixed = fs::Permissions::from_mode(0o755);
         fs::set_permissions(directory.path(), fixed).expect("it has rights");
-        let error = keeps_rights(directory.path()).expect_err("as on FAT");
+        let error = check_mode_preserved(directory.path()).expect_err("as on FAT");
         assert!(error.to_string().ends_with("its mode is 755"), "{error}");
     }
 
@@ -247,29 +251,31 @@ mod tests {
         let parent = tempfile::tempdir().expect("a directory");
         let directory = parent.path().join("2026-12-24T21-11-05Z");
         for end in ["", "-2", "-3"] {
-            let made = make_new(&directory).expect("the parent is ours");
+            let created = make_new(&directory).expect("the parent is ours");
             let name = format!("2026-12-24T21-11-05Z{end}");
-            assert_eq!(made, parent.path().join(name));
-            assert!(made.is_dir());
+            assert_eq!(created, parent.path().join(name));
+            assert!(created.is_dir());
         }
         assert!(make_new(&directory.join("no/parent")).is_err());
     }
 
     #[test]
     fn unexpanded_tilde_is_rejected() {
-        for given in ["~/reports", "~", "~me/x"] {
-            let error = directory(given.as_ref()).expect_err(given).to_string();
+        for requested in ["~/reports", "~", "~me/x"] {
+            let error = directory(requested.as_ref())
+                .expect_err(requested)
+                .to_string();
             assert!(error.ends_with("write the full path"), "{error}");
         }
-        let given = Path::new("./~");
-        assert_eq!(directory(given).expect("it says where"), given);
+        let requested = Path::new("./~");
+        assert_eq!(directory(requested).expect("it says where"), requested);
     }
 
     #[test]
     fn a_shell_reads_the_reported_command_as_it_was() {
-        let words = ["cluster", "--ssh", "ssh -F conf"].map(OsString::from);
+        let args = ["cluster", "--ssh", "ssh -F conf"].map(OsString::from);
         assert_eq!(
-            command_of(words.into_iter(), 7),
+            command_of(args.into_iter(), 7),
             "cargo xtask cluster --ssh 'ssh -F conf' --seed 7"
         );
     }
@@ -277,14 +283,14 @@ mod tests {
     #[test]
     fn a_command_is_reported_also_with_a_path_that_is_no_text() {
         use std::os::unix::ffi::OsStringExt as _;
-        let words = [
+        let args = [
             b"cluster".to_vec(),
             b"--out".to_vec(),
             b"\xe9t\xe9".to_vec(),
         ];
-        let words = words.into_iter().map(OsString::from_vec);
+        let args = args.into_iter().map(OsString::from_vec);
         assert_eq!(
-            command_of(words, 7),
+            command_of(args, 7),
             "cargo xtask cluster --out '\u{fffd}t\u{fffd}' --seed 7"
         );
     }

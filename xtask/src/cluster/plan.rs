@@ -321,12 +321,12 @@ pub(crate) fn plans(
         templates.push(template);
     }
     // Of all swept settings, only the payload and the number of clients matter to a baseline.
-    let clients_most = flags.clients.iter().copied().max().unwrap_or(1);
+    let max_clients = flags.clients.iter().copied().max().unwrap_or(1);
     for payload in &flags.payload {
-        let fits = |plan: &&Plan| {
-            plan.workload.payload == *payload as usize && plan.clients == clients_most
+        let matches = |plan: &&Plan| {
+            plan.workload.payload == *payload as usize && plan.clients == max_clients
         };
-        if let Some(template) = templates.iter().find(fits) {
+        if let Some(template) = templates.iter().find(matches) {
             let planned = baselines.iter();
             round.extend(planned.map(|(name, durability)| template.of_baseline(name, *durability)));
         }
@@ -388,8 +388,8 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
             )));
         }
     }
-    let elects = |name: &&str| has_election_timeout(name, flags.shards);
-    if flags.election_timeout.is_some() && !algorithms.iter().any(elects) {
+    let elects_leader = |name: &&str| has_election_timeout(name, flags.shards);
+    if flags.election_timeout.is_some() && !algorithms.iter().any(elects_leader) {
         return Err(refusal(format!(
             "--election-timeout is for raft and multipaxos; {} does not use it",
             algorithms.join(", ")
@@ -548,7 +548,7 @@ fn template(
 impl Plan {
     /// This template for one variant.
     fn of_variant(&self, variant: &Variant) -> Self {
-        let elects = has_election_timeout(variant.algorithm, self.shards);
+        let elects_leader = has_election_timeout(variant.algorithm, self.shards);
         // Default timeouts stretch with the round trip, but a lease does not: on long links it would
         // expire before it is granted, and the run would measure ordinary reads.
         let for_lease = LEASE_ROUND_TRIPS * self.links.round_trip_max();
@@ -558,7 +558,7 @@ impl Plan {
         Self {
             name: variant.algorithm.to_owned(),
             options: variant.options.clone(),
-            election_timeout: election_timeout.filter(|_| elects),
+            election_timeout: election_timeout.filter(|_| elects_leader),
             ..self.clone()
         }
     }

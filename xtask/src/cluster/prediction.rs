@@ -63,7 +63,7 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
     if !is_covered || site.round_trip_max().is_zero() || !plan.is_local() {
         return None;
     }
-    let between = |a: NodeId, b: NodeId| match a == b {
+    let round_trip = |a: NodeId, b: NodeId| match a == b {
         true => Duration::ZERO,
         false => plan
             .links
@@ -74,7 +74,7 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
         let size: usize = size.unwrap_or_else(|| majority(plan.nodes.into()));
         let wait = |peer| match confirmed == Some(peer) {
             true => Duration::ZERO,
-            false => between(node, peer),
+            false => round_trip(node, peer),
         };
         let mut times: Vec<_> = (1..=plan.nodes).map(NodeId).map(wait).collect();
         times.sort_unstable();
@@ -90,14 +90,14 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
         raft::Raft::NAME | multipaxos::MultiPaxos::NAME => {
             let commit = quorum(leader, "phase2", None)?;
             // A follower's request counts towards the quorum that confirms its read.
-            let asker = (option("reads") == Some("follower")).then_some(nearest);
+            let reader = (option("reads") == Some("follower")).then_some(nearest);
             let to_leader = match option("reads") {
-                Some("follower") => site.round_trip(nearest) + between(nearest, leader),
+                Some("follower") => site.round_trip(nearest) + round_trip(nearest, leader),
                 _ => site.round_trip(leader),
             };
             let read = match variant::uses_lease(&plan.options) {
                 true => to_leader,
-                false => to_leader + quorum(leader, "phase2", asker)?,
+                false => to_leader + quorum(leader, "phase2", reader)?,
             };
             let write = site.round_trip(leader) + commit;
             Some(Prediction { read, write })
@@ -135,7 +135,7 @@ mod tests {
     fn predictions_for_singapore_follow_from_the_matrix() {
         let flags = ClusterFlags::of("--regions aws5 --clients-at singapore").expect("flags");
         // Singapore is 176 ms from Ireland. Its majority is 176 ms away, Ireland's 136 ms.
-        for (word, expected) in [
+        for (variant, expected) in [
             ("paxos", Some((176, 352))),
             ("paxos:phase1=4+phase2=2", Some((206, 379))),
             ("raft", Some((312, 312))),
@@ -144,11 +144,11 @@ mod tests {
             ("multipaxos:phase1=4+phase2=2", Some((248, 248))),
             ("twophase", None),
         ] {
-            let variants = variant::parse(word, bench::algorithms::NAMES, Defaults::Drop);
-            let plans = plans(&flags, &variants.expect(word), &[], &[], 7).expect(word);
+            let variants = variant::parse(variant, bench::algorithms::NAMES, Defaults::Drop);
+            let plans = plans(&flags, &variants.expect(variant), &[], &[], 7).expect(variant);
             let predicted = predict(&plans[0], &plans[0].sites[0]);
             let ms = predicted.map(|p| (p.read.as_millis(), p.write.as_millis()));
-            assert_eq!(ms, expected, "{word}");
+            assert_eq!(ms, expected, "{variant}");
         }
     }
 }

@@ -92,11 +92,11 @@ mod tests {
         let [program, copy, source] = &names.map(|name| directory.path().join(name));
         let date = |file: &Path, seconds| {
             let file = fs::File::create(file).expect("the test directory is writable");
-            let moment = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-            file.set_modified(moment).expect("the file is ours");
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+            file.set_modified(time).expect("the file is ours");
         };
-        let listed = source.to_str().expect("it is text").replace(' ', "\\ ");
-        let list = format!("program: {listed}\n");
+        let escaped = source.to_str().expect("it is text").replace(' ', "\\ ");
+        let list = format!("program: {escaped}\n");
         fs::write(directory.path().join("program.d"), list)
             .expect("the test directory is writable");
         date(source, 10);

@@ -34,9 +34,9 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    fn of(node: NodeId, at: Duration, group: GroupInspection) -> Self {
+    fn of(node: NodeId, time: Duration, group: GroupInspection) -> Self {
         Self {
-            at,
+            at: time,
             node,
             leader: group.leader,
             applied: group.applied.unwrap_or_default(),
@@ -54,7 +54,7 @@ struct Timeline {
     /// Survivors that were seen to follow it.
     followers: SortedSet<NodeId>,
     /// When a survivor first reported a different leader, or none.
-    noticed: Option<Duration>,
+    detected: Option<Duration>,
     /// When a survivor became leader.
     elected: Option<Duration>,
     /// When the targets came back, and the index that the others had applied by then.
@@ -66,20 +66,20 @@ struct Timeline {
 
 impl Timeline {
     /// Processes one node's response.
-    fn see(&mut self, seen: Sample) {
-        let survivor = !self.targets.contains(&seen.node);
+    fn record_sample(&mut self, sample: Sample) {
+        let survivor = !self.targets.contains(&sample.node);
         if survivor && self.before.is_some() {
-            let leader = seen.leader;
+            let leader = sample.leader;
             if leader == self.before {
-                self.followers.insert(seen.node);
+                self.followers.insert(sample.node);
             }
             // A freshly restarted node knows no leader, but has not lost one.
-            let has_lost_it = leader.is_some() || self.followers.contains(&seen.node);
-            if self.noticed.is_none() && leader != self.before && has_lost_it {
-                self.noticed = Some(seen.at);
+            let has_lost_leader = leader.is_some() || self.followers.contains(&sample.node);
+            if self.detected.is_none() && leader != self.before && has_lost_leader {
+                self.detected = Some(sample.at);
             }
-            if self.elected.is_none() && leader == Some(seen.node.0) && leader != self.before {
-                self.elected = Some(seen.at);
+            if self.elected.is_none() && leader == Some(sample.node.0) && leader != self.before {
+                self.elected = Some(sample.at);
             }
         }
         let Some((_, target)) = &mut self.returned else {
@@ -87,12 +87,12 @@ impl Timeline {
         };
         match target {
             // A service without log entries reports zero, so catching up cannot be observed.
-            None if survivor && seen.applied == 0 => self.returned = None,
-            None if survivor => *target = Some(seen.applied),
-            Some(target) if seen.applied >= *target => {
-                self.behind.retain(|node| *node != seen.node);
+            None if survivor && sample.applied == 0 => self.returned = None,
+            None if survivor => *target = Some(sample.applied),
+            Some(target) if sample.applied >= *target => {
+                self.behind.retain(|node| *node != sample.node);
                 if self.behind.is_empty() && self.caught_up.is_none() {
-                    self.caught_up = Some(seen.at);
+                    self.caught_up = Some(sample.at);
                 }
             }
             _ => {}
@@ -105,11 +105,11 @@ impl Timeline {
         // Groups whose leader was not hit are unaffected.
         let hit = |timeline: &&&Self| {
             let is_target = |leader| timeline.targets.contains(&NodeId(leader));
-            timeline.before.is_some_and(is_target) || timeline.noticed.is_some()
+            timeline.before.is_some_and(is_target) || timeline.detected.is_some()
         };
         let hit: Vec<_> = timelines.iter().filter(hit).copied().collect();
         Some(Self {
-            noticed: last(&hit, |timeline| timeline.noticed),
+            detected: last(&hit, |timeline| timeline.detected),
             elected: last(&hit, |timeline| timeline.elected),
             caught_up: last(&timelines, |timeline| timeline.caught_up),
             ..(*timelines.first()?).clone()
@@ -118,32 +118,35 @@ impl Timeline {
 
     fn recovery(&self, outage: Option<Duration>, resolution: Duration) -> Option<Recovery> {
         let ms = |span: Duration| span.as_secs_f64() * 1000.0;
-        let back = outage.map(|outage| self.injected_at + outage);
+        let recovered_at = outage.map(|outage| self.injected_at + outage);
         // A node that completed an operation was leader by then, even if it was polled later.
-        let by = |moment: Option<Duration>| {
-            let moment = moment?.max(self.injected_at);
-            Some(back.map_or(moment, |back| moment.min(back)))
+        let clamp = |time: Option<Duration>| {
+            let time = time?.max(self.injected_at);
+            Some(recovered_at.map_or(time, |recovered_at| time.min(recovered_at)))
         };
-        let (noticed, elected) = (by(self.noticed), by(self.elected));
+        let (detected, elected) = (clamp(self.detected), clamp(self.elected));
         let since = |from: Duration, to: Option<Duration>| to.map(|to| ms(to.saturating_sub(from)));
         let recovery = Recovery {
-            detect_ms: since(self.injected_at, noticed),
-            elect_ms: noticed.and_then(|noticed| since(noticed, elected)),
-            commit_ms: since(elected.or(noticed).unwrap_or(self.injected_at), back),
+            detect_ms: since(self.injected_at, detected),
+            elect_ms: detected.and_then(|detected| since(detected, elected)),
+            commit_ms: since(
+                elected.or(detected).unwrap_or(self.injected_at),
+                recovered_at,
+            ),
             catch_up_ms: self
                 .returned
                 .and_then(|(returned, _)| since(returned, self.caught_up)),
             resolution_ms: ms(resolution),
         };
-        let seen = recovery.detect_ms.or(recovery.catch_up_ms).is_some();
-        seen.then_some(recovery)
+        let is_observed = recovery.detect_ms.or(recovery.catch_up_ms).is_some();
+        is_observed.then_some(recovery)
     }
 }
 
 /// The latest of these times, or `None` if any is still missing.
-fn last(timelines: &[&Timeline], moment: fn(&Timeline) -> Option<Duration>) -> Option<Duration> {
-    let moments: Option<Vec<_>> = timelines.iter().map(|timeline| moment(timeline)).collect();
-    moments?.into_iter().max()
+fn last(timelines: &[&Timeline], select: fn(&Timeline) -> Option<Duration>) -> Option<Duration> {
+    let times: Option<Vec<_>> = timelines.iter().map(|timeline| select(timeline)).collect();
+    times?.into_iter().max()
 }
 
 /// All observations, shared with the tasks that poll the nodes.
@@ -172,27 +175,27 @@ pub(crate) struct Watcher {
     operator: Arc<Client>,
     nodes: Vec<NodeId>,
     outages: Arc<Outages>,
-    began: Instant,
+    started_at: Instant,
     state: Arc<Mutex<State>>,
-    asking: Option<JoinHandle<()>>,
+    poll_task: Option<JoinHandle<()>>,
     audits: JoinSet<()>,
 }
 
 impl Watcher {
-    /// A watcher that does not poll yet. `began` is the start of the run.
+    /// A watcher that does not poll yet. `started_at` is the start of the run.
     pub(crate) fn new(
         operator: Arc<Client>,
         nodes: u16,
         outages: Arc<Outages>,
-        began: Instant,
+        started_at: Instant,
     ) -> Self {
         Self {
             operator,
             nodes: (1..=nodes).map(NodeId).collect(),
             outages,
-            began,
+            started_at,
             state: Arc::default(),
-            asking: None,
+            poll_task: None,
             audits: JoinSet::new(),
         }
     }
@@ -211,12 +214,12 @@ impl Watcher {
             targets,
             ..Timeline::default()
         };
-        let led = before
+        let leaders = before
             .iter()
             .map(|(group, leader)| (*group, Some(leader.0)));
         // A node with a single group reports it as group 0.
-        let unled = before.is_empty().then_some((0, None));
-        let timelines = led.chain(unled).map(|(group, before)| {
+        let leaderless = before.is_empty().then_some((0, None));
+        let timelines = leaders.chain(leaderless).map(|(group, before)| {
             let timeline = Timeline {
                 before,
                 ..timeline.clone()
@@ -224,7 +227,7 @@ impl Watcher {
             ((fault, group), timeline)
         });
         lock(&self.state).timelines.extend(timelines);
-        self.ask();
+        self.start_polling();
     }
 
     /// Follows the transactions that are now undecided at `survivors`, until they end.
@@ -234,7 +237,7 @@ impl Watcher {
         injected_at: Duration,
         survivors: Vec<NodeId>,
     ) {
-        let injected_at = self.began + injected_at;
+        let injected_at = self.started_at + injected_at;
         for node in survivors {
             let state = Arc::clone(&self.state);
             self.audits.spawn(in_doubt::poll(
@@ -251,15 +254,15 @@ impl Watcher {
 
     /// Records that a fault's targets are back.
     pub(crate) fn returned(&mut self, fault: usize) {
-        let at = self.began.elapsed();
+        let time = self.started_at.elapsed();
         let mut state = lock(&self.state);
         let timelines = state.timelines.range_mut((fault, 0)..(fault + 1, 0));
         for (_, timeline) in timelines.filter(|(_, timeline)| !timeline.targets.is_empty()) {
-            timeline.returned = Some((at, None));
+            timeline.returned = Some((time, None));
             timeline.behind.clone_from(&timeline.targets);
         }
         drop(state);
-        self.ask();
+        self.start_polling();
     }
 
     /// Stops polling, and returns the observations.
@@ -267,17 +270,17 @@ impl Watcher {
         Recoveries(Arc::clone(&self.state))
     }
 
-    fn ask(&mut self) {
-        if self.asking.is_none() {
+    fn start_polling(&mut self) {
+        if self.poll_task.is_none() {
             let (operator, nodes) = (Arc::clone(&self.operator), self.nodes.clone());
             let (outages, state) = (Arc::clone(&self.outages), Arc::clone(&self.state));
-            let began = self.began;
-            self.asking = Some(tokio::spawn(async move {
+            let started_at = self.started_at;
+            self.poll_task = Some(tokio::spawn(async move {
                 let mut rounds = JoinSet::new();
                 for node in nodes {
                     let (operator, outages) = (Arc::clone(&operator), Arc::clone(&outages));
                     let state = Arc::clone(&state);
-                    rounds.spawn(ask(operator, node, outages, state, began));
+                    rounds.spawn(poll_node(operator, node, outages, state, started_at));
                 }
                 rounds.join_all().await;
             }));
@@ -288,19 +291,19 @@ impl Watcher {
 impl Drop for Watcher {
     /// Also runs if the run is aborted, when its nodes are gone and another run begins.
     fn drop(&mut self) {
-        if let Some(asking) = &self.asking {
-            asking.abort();
+        if let Some(poll_task) = &self.poll_task {
+            poll_task.abort();
         }
     }
 }
 
 /// Polls one node while a phase is open.
-async fn ask(
+async fn poll_node(
     operator: Arc<Client>,
     node: NodeId,
     outages: Arc<Outages>,
     state: Arc<Mutex<State>>,
-    began: Instant,
+    started_at: Instant,
 ) {
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -308,33 +311,33 @@ async fn ask(
     let mut is_idle = false;
     loop {
         ticks.tick().await;
-        let waits = lock(&state).is_waiting(&outages);
-        if !waits && is_idle {
+        let is_waiting = lock(&state).is_waiting(&outages);
+        if !is_waiting && is_idle {
             last = None;
             continue;
         }
         // Poll once more at the end: the last response may predate the events that completed the
         // recovery.
-        is_idle = !waits;
+        is_idle = !is_waiting;
         let text = operator.inspect(node, RESPONSE_TIMEOUT).await;
-        let at = began.elapsed();
-        let look = text
+        let time = started_at.elapsed();
+        let inspection = text
             .ok()
             .and_then(|text| serde_json::from_str::<Inspection>(&text).ok());
         let mut state = lock(&state);
-        match look {
+        match inspection {
             None => last = None,
-            Some(look) => {
-                if let Some(last) = last.replace(at) {
-                    state.gap = state.gap.max(at.saturating_sub(last));
+            Some(inspection) => {
+                if let Some(last) = last.replace(time) {
+                    state.gap = state.gap.max(time.saturating_sub(last));
                 }
-                let groups = look.groups().into_iter();
-                let seen: BTreeMap<_, _> = groups
-                    .map(|group| (group.group, Sample::of(node, at, group)))
+                let groups = inspection.groups().into_iter();
+                let samples: BTreeMap<_, _> = groups
+                    .map(|group| (group.group, Sample::of(node, time, group)))
                     .collect();
                 for ((_, group), timeline) in &mut state.timelines {
-                    if let Some(seen) = seen.get(group) {
-                        timeline.see(*seen);
+                    if let Some(sample) = samples.get(group) {
+                        timeline.record_sample(*sample);
                     }
                 }
             }
@@ -352,14 +355,14 @@ impl Recoveries {
         Some(lock(&self.0).in_doubt.get(&fault)?.report())
     }
 
-    /// The recovery from a fault; `away` is the outage that it caused.
-    pub(crate) fn of(&self, fault: usize, away: Option<Away>) -> Option<Recovery> {
+    /// The recovery from a fault; `gap` is the outage that it caused.
+    pub(crate) fn of(&self, fault: usize, gap: Option<Away>) -> Option<Recovery> {
         let state = lock(&self.0);
         let timelines = state.timelines.range((fault, 0)..(fault + 1, 0));
         let mut timeline = Timeline::of_all(timelines.map(|(_, timeline)| timeline))?;
         // A restart or membership change interrupts service only after a delay.
-        timeline.injected_at = away.map_or(timeline.injected_at, |away| away.since);
-        timeline.recovery(away.map(|away| away.lasted), state.gap)
+        timeline.injected_at = gap.map_or(timeline.injected_at, |gap| gap.since);
+        timeline.recovery(gap.map(|gap| gap.lasted), state.gap)
     }
 }
 
@@ -375,9 +378,9 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    const fn seen(at: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
+    const fn sample(time: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
         Sample {
-            at: ms(at),
+            at: ms(time),
             node: NodeId(node),
             leader,
             applied,
@@ -396,18 +399,18 @@ mod tests {
     #[test]
     fn an_outage_is_the_sum_of_its_parts() {
         let mut timeline = after_fault();
-        for said in [
+        for observation in [
             // A response from the target itself does not count.
-            seen(105, 1, None, 0),
-            seen(110, 2, Some(1), 7),
+            sample(105, 1, None, 0),
+            sample(110, 2, Some(1), 7),
             // Another fault had killed this node, which has just restarted.
-            seen(115, 4, None, 0),
-            seen(120, 3, Some(1), 7),
-            seen(150, 3, None, 7),
-            seen(160, 2, Some(3), 7),
-            seen(165, 3, Some(3), 7),
+            sample(115, 4, None, 0),
+            sample(120, 3, Some(1), 7),
+            sample(150, 3, None, 7),
+            sample(160, 2, Some(3), 7),
+            sample(165, 3, Some(3), 7),
         ] {
-            timeline.see(said);
+            timeline.record_sample(observation);
         }
         let recovery = timeline.recovery(Some(ms(90)), ms(5)).expect("it was seen");
         assert_eq!(recovery.detect_ms, Some(50.0));
@@ -419,7 +422,7 @@ mod tests {
     #[test]
     fn node_that_served_an_operation_was_leader_by_then() {
         let mut timeline = after_fault();
-        timeline.see(seen(150, 3, Some(3), 7));
+        timeline.record_sample(sample(150, 3, Some(3), 7));
         let recovery = timeline.recovery(Some(ms(40)), ms(5)).expect("it was seen");
         let parts = (recovery.detect_ms, recovery.elect_ms, recovery.commit_ms);
         assert_eq!(parts, (Some(40.0), Some(0.0), Some(0.0)));
@@ -428,15 +431,15 @@ mod tests {
     #[test]
     fn returned_node_catches_up_to_the_index_of_the_others_at_its_return() {
         let mut timeline = after_fault();
-        timeline.see(seen(150, 3, Some(3), 500));
+        timeline.record_sample(sample(150, 3, Some(3), 500));
         timeline.returned = Some((ms(1_000), None));
         timeline.behind = vec![NodeId(1)];
         // The target's own response does not show the progress of the others.
-        timeline.see(seen(1_001, 1, None, 0));
-        timeline.see(seen(1_002, 2, Some(3), 900));
-        timeline.see(seen(1_010, 1, Some(3), 899));
+        timeline.record_sample(sample(1_001, 1, None, 0));
+        timeline.record_sample(sample(1_002, 2, Some(3), 900));
+        timeline.record_sample(sample(1_010, 1, Some(3), 899));
         assert_eq!(timeline.caught_up, None);
-        timeline.see(seen(1_020, 1, Some(3), 950));
+        timeline.record_sample(sample(1_020, 1, Some(3), 950));
         let recovery = timeline.recovery(Some(ms(90)), ms(5)).expect("it was seen");
         assert_eq!(recovery.catch_up_ms, Some(20.0));
     }
@@ -447,8 +450,8 @@ mod tests {
         let mut timeline = after_fault();
         timeline.returned = Some((ms(1_000), None));
         timeline.behind = vec![NodeId(1)];
-        timeline.see(seen(1_001, 2, Some(3), 0));
-        timeline.see(seen(1_010, 1, Some(3), 0));
+        timeline.record_sample(sample(1_001, 2, Some(3), 0));
+        timeline.record_sample(sample(1_010, 1, Some(3), 0));
         assert_eq!((timeline.caught_up, timeline.returned), (None, None));
     }
 
@@ -459,14 +462,14 @@ mod tests {
             ..after_fault()
         };
         let mut timelines = [after_fault(), after_fault(), other];
-        timelines[0].see(seen(150, 3, Some(3), 7));
+        timelines[0].record_sample(sample(150, 3, Some(3), 7));
         let timeline =
             |timelines: &[Timeline]| Timeline::of_all(timelines.iter()).expect("there are some");
         assert_eq!(timeline(&timelines).elected, None, "one has no leader yet");
-        timelines[1].see(seen(170, 2, Some(2), 7));
-        timelines[2].see(seen(180, 2, Some(2), 7));
+        timelines[1].record_sample(sample(170, 2, Some(2), 7));
+        timelines[2].record_sample(sample(180, 2, Some(2), 7));
         let all = timeline(&timelines);
-        assert_eq!((all.noticed, all.elected), (Some(ms(170)), Some(ms(170))));
+        assert_eq!((all.detected, all.elected), (Some(ms(170)), Some(ms(170))));
     }
 
     #[test]

@@ -33,9 +33,9 @@ const SHARES: [u32; 3] = [90, 70, 50];
 #[derive(Clone, PartialEq, Debug)]
 struct Bisection {
     begin: f64,
-    held: Option<f64>,
-    broke: Option<f64>,
-    left: usize,
+    highest_sustained: Option<f64>,
+    lowest_failed: Option<f64>,
+    remaining_steps: usize,
     /// The factor by which the rate grows while every rate holds.
     up: f64,
     /// The factor by which the rate shrinks while no rate holds. It is squared after each step
@@ -48,9 +48,9 @@ impl Bisection {
     fn below(ceiling: f64) -> Self {
         Self {
             begin: (ceiling / 2.0).max(1.0),
-            held: None,
-            broke: None,
-            left: STEPS,
+            highest_sustained: None,
+            lowest_failed: None,
+            remaining_steps: STEPS,
             up: 1.5,
             down: 2.0,
         }
@@ -58,42 +58,45 @@ impl Bisection {
 
     /// Starts at the result of the short steps, and never goes higher. Full-length runs are slow,
     /// so it descends in growing steps and then bisects. Finds a rate if any holds.
-    fn at_full_length(found: f64) -> Self {
+    fn at_full_length(max_rate: f64) -> Self {
         Self {
-            begin: found,
-            held: None,
-            broke: None,
-            left: usize::MAX,
+            begin: max_rate,
+            highest_sustained: None,
+            lowest_failed: None,
+            remaining_steps: usize::MAX,
             up: 1.0,
             down: LOWER,
         }
     }
 
     fn next(&self) -> Option<f64> {
-        let rate = match (self.held, self.broke) {
-            _ if self.left == 0 => return None,
+        let rate = match (self.highest_sustained, self.lowest_failed) {
+            _ if self.remaining_steps == 0 => return None,
             (None, None) => self.begin,
-            (Some(held), None) => held * self.up,
+            (Some(sustained), None) => sustained * self.up,
             // Low rates are rounded to whole numbers, so a slightly lower one may be equal.
-            (None, Some(broke)) if rounded(broke / self.down) < broke => broke / self.down,
-            (None, Some(broke)) => broke / 2.0,
-            (Some(held), Some(broke)) if broke / held <= CLOSE => return None,
-            (Some(held), Some(broke)) => (held * broke).sqrt(),
+            (None, Some(failed)) if rounded(failed / self.down) < failed => failed / self.down,
+            (None, Some(failed)) => failed / 2.0,
+            (Some(sustained), Some(failed)) if failed / sustained <= CLOSE => return None,
+            (Some(sustained), Some(failed)) => (sustained * failed).sqrt(),
         };
         let rate = rounded(rate);
-        let known = [self.held, self.broke].contains(&Some(rate));
-        (!known && rate >= 1.0).then_some(rate)
+        let is_tested = [self.highest_sustained, self.lowest_failed].contains(&Some(rate));
+        (!is_tested && rate >= 1.0).then_some(rate)
     }
 
-    fn tried(&mut self, rate: f64, holds: bool) {
-        self.left = self.left.saturating_sub(1);
-        if holds {
-            self.held = Some(self.held.map_or(rate, |held| held.max(rate)));
-        } else if let Some(broke) = self.broke {
-            self.broke = Some(broke.min(rate));
+    fn record_step(&mut self, rate: f64, is_sustained: bool) {
+        self.remaining_steps = self.remaining_steps.saturating_sub(1);
+        if is_sustained {
+            self.highest_sustained = Some(
+                self.highest_sustained
+                    .map_or(rate, |sustained| sustained.max(rate)),
+            );
+        } else if let Some(failed) = self.lowest_failed {
+            self.lowest_failed = Some(failed.min(rate));
             self.down = (self.down * self.down).min(2.0);
         } else {
-            self.broke = Some(rate);
+            self.lowest_failed = Some(rate);
         }
     }
 }
@@ -170,7 +173,9 @@ async fn search(
         let run = aborted_run(&plan, contract, &one_line(&error));
         // A share is measured after the search has its result.
         if let (Some(rate), None) = (rate, share) {
-            search.steps.push(judged(&run, rate, search.bound_us));
+            search
+                .steps
+                .push(evaluate_step(&run, rate, search.bound_us));
         }
         runs.push(at_share(run, share));
         searched.error = Some(error);
@@ -191,7 +196,7 @@ async fn measure_all(
     search: &mut Search,
     measure: impl AsyncFn(Plan) -> anyhow::Result<Run>,
 ) -> Result<(), AbortedRun> {
-    let at = async |rate, window, share| {
+    let measure_at = async |rate, window, share| {
         let plan = Plan {
             rate,
             window,
@@ -206,19 +211,21 @@ async fn measure_all(
             error,
         })
     };
-    let closed = at(None, plan.window, None).await?;
-    let serves = closed.is_safe() && closed.operations > 0;
+    let closed = measure_at(None, plan.window, None).await?;
+    let is_serving = closed.is_safe() && closed.operations > 0;
     let mut bisection = Bisection::below(closed.throughput_ops);
     runs.push(closed);
-    if !serves {
+    if !is_serving {
         // The closed loop did nothing, so there is no rate to search.
         return Ok(());
     }
     while let Some(rate) = bisection.next() {
         // Two attempts for each rate: other programs use this machine too.
         for _ in 0..2 {
-            let run = at(Some(rate), short(plan.window), None).await?;
-            search.steps.push(judged(&run, rate, search.bound_us));
+            let run = measure_at(Some(rate), short(plan.window), None).await?;
+            search
+                .steps
+                .push(evaluate_step(&run, rate, search.bound_us));
             if !run.is_safe() {
                 runs.push(run);
                 return Ok(());
@@ -228,17 +235,17 @@ async fn measure_all(
             }
         }
         // A lower rate may be measurable even if this one was not.
-        bisection.tried(rate, search.steps.last().is_some_and(|step| step.held));
+        bisection.record_step(rate, search.steps.last().is_some_and(|step| step.held));
     }
-    let Some(found) = bisection.held else {
+    let Some(max_rate) = bisection.highest_sustained else {
         return Ok(());
     };
-    let mut bisection = Bisection::at_full_length(found);
+    let mut bisection = Bisection::at_full_length(max_rate);
     while let Some(rate) = bisection.next() {
-        let run = at(Some(rate), plan.window, None).await?;
-        let step = judged(&run, rate, search.bound_us);
-        bisection.tried(rate, step.held);
-        let holds = step.held;
+        let run = measure_at(Some(rate), plan.window, None).await?;
+        let step = evaluate_step(&run, rate, search.bound_us);
+        bisection.record_step(rate, step.held);
+        let is_sustained = step.held;
         search.steps.push(step);
         if !run.is_safe() {
             // A safety violation also voids any lower rate that held.
@@ -247,7 +254,7 @@ async fn measure_all(
             runs.push(run);
             return Ok(());
         }
-        if holds {
+        if is_sustained {
             search.rate = Some(rate);
             // Replace the run at a lower rate, if there was one.
             runs.truncate(1);
@@ -258,7 +265,7 @@ async fn measure_all(
     if let Some(rate) = search.rate {
         for share in SHARES {
             let part = rate * f64::from(share) / 100.0;
-            runs.push(at(Some(part), plan.window, Some(share)).await?);
+            runs.push(measure_at(Some(part), plan.window, Some(share)).await?);
         }
     }
     Ok(())
@@ -273,9 +280,9 @@ fn short(window: Window) -> Window {
 }
 
 /// Whether a run held its rate.
-fn judged(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
+fn evaluate_step(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
     let p99_us = run.latency_us.p99;
-    let why = if !run.verdict.valid {
+    let reason = if !run.verdict.valid {
         deciding(run)
     } else if run.failed + run.timeouts > 0 {
         format!("{} operations were not done", run.failed + run.timeouts)
@@ -287,22 +294,22 @@ fn judged(run: &Run, rate: f64, bound_us: u64) -> SearchStep {
         String::new()
     };
     // If the nodes respond well within the bound, they might hold this rate with more in flight.
-    let why = match too_few_clients(run) {
-        Some(too_few) if !why.is_empty() && 2 * run.service_us.p50 <= bound_us => too_few,
-        _ => why,
+    let reason = match too_few_clients(run) {
+        Some(too_few) if !reason.is_empty() && 2 * run.service_us.p50 <= bound_us => too_few,
+        _ => reason,
     };
     SearchStep {
         rate,
         throughput_ops: run.throughput_ops,
         p99_us,
-        held: why.is_empty(),
-        why,
+        held: reason.is_empty(),
+        why: reason,
     }
 }
 
 /// Prefixes of the reasons why a run is invalid, root causes first. Disconnected nodes and starved
 /// clients also miss the rate, and the counts of an overloaded system do not add up.
-const DECIDING: [&str; 6] = [
+const REASON_PRIORITY: [&str; 6] = [
     "not ",
     "parted: ",
     "starved: ",
@@ -314,9 +321,12 @@ const DECIDING: [&str; 6] = [
 /// The main reason why a run is invalid.
 fn deciding(run: &Run) -> String {
     let reasons = || run.verdict.reasons.iter();
-    let find = |why: &&str| reasons().find(|reason| reason.starts_with(*why));
-    let why = DECIDING.iter().find_map(find).or_else(|| reasons().next());
-    why.map_or_else(|| "invalid".to_owned(), Clone::clone)
+    let find = |cause: &&str| reasons().find(|reason| reason.starts_with(*cause));
+    let cause = REASON_PRIORITY
+        .iter()
+        .find_map(find)
+        .or_else(|| reasons().next());
+    cause.map_or_else(|| "invalid".to_owned(), Clone::clone)
 }
 
 #[cfg(test)]
@@ -327,7 +337,7 @@ mod tests {
     use std::cell::Cell;
 
     /// A valid run in which every operation succeeded.
-    fn good() -> Run {
+    fn valid_run() -> Run {
         let sample = include_str!("../../../bench/testdata/report.json");
         let report: Report = serde_json::from_str(sample).expect("a report");
         let mut run = report.runs[0].clone();
@@ -336,35 +346,35 @@ mod tests {
     }
 
     /// All rates that are tried for a system that holds up to `limit`, and the result.
-    fn tried(ceiling: f64, limit: f64) -> (Vec<f64>, Option<f64>) {
+    fn bisect(ceiling: f64, limit: f64) -> (Vec<f64>, Option<f64>) {
         let mut bisection = Bisection::below(ceiling);
         let mut rates = Vec::new();
         while let Some(rate) = bisection.next() {
             rates.push(rate);
-            bisection.tried(rate, rate <= limit);
+            bisection.record_step(rate, rate <= limit);
         }
-        (rates, bisection.held)
+        (rates, bisection.highest_sustained)
     }
 
     #[test]
     fn the_limit_is_found_from_below_and_from_above() {
         for limit in [1_000.0, 7_000.0, 9_990.0, 14_000.0, 31_000.0] {
-            let (rates, found) = tried(20_000.0, limit);
-            let found = found.expect("it was found");
+            let (rates, max_rate) = bisect(20_000.0, limit);
+            let max_rate = max_rate.expect("it was found");
             assert!(rates.len() <= STEPS, "{rates:?}");
             assert!(
-                found <= limit && found * CLOSE * 1.02 >= limit,
-                "{found} of {limit}"
+                max_rate <= limit && max_rate * CLOSE * 1.02 >= limit,
+                "{max_rate} of {limit}"
             );
         }
     }
 
     #[test]
     fn search_gives_up_if_no_rate_holds() {
-        let (rates, found) = tried(20_000.0, 0.0);
-        assert_eq!((rates.len(), found), (STEPS, None));
-        let (rates, found) = tried(3.0, 0.0);
-        assert!(rates.iter().all(|rate| *rate >= 1.0) && found.is_none());
+        let (rates, max_rate) = bisect(20_000.0, 0.0);
+        assert_eq!((rates.len(), max_rate), (STEPS, None));
+        let (rates, max_rate) = bisect(3.0, 0.0);
+        assert!(rates.iter().all(|rate| *rate >= 1.0) && max_rate.is_none());
     }
 
     #[test]
@@ -386,7 +396,7 @@ mod tests {
     async fn searched(unsafe_at: usize) -> (Vec<Run>, usize) {
         let measured = Cell::new(0);
         let measure = async |plan: Plan| {
-            let mut run = good();
+            let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
             if measured.replace(measured.get() + 1) == unsafe_at {
                 let check = run.check.as_mut().expect("it was checked");
@@ -398,7 +408,7 @@ mod tests {
         (searched_by(measure).await.runs, measured.get())
     }
 
-    fn shown(searched: Searched) -> String {
+    fn render(searched: Searched) -> String {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
         (report.runs, report.searches) = (searched.runs, vec![searched.search]);
@@ -410,7 +420,7 @@ mod tests {
     async fn starved_clients_are_reported_and_not_mistaken_for_a_slow_system() {
         let starved_above = async |limit: f64| {
             let measure = async |plan: Plan| {
-                let mut run = good();
+                let mut run = valid_run();
                 (run.rate, run.latency_us.p99) = (plan.rate, 900);
                 if plan.rate.is_some_and(|rate| rate > limit) {
                     run.verdict.valid = false;
@@ -420,18 +430,18 @@ mod tests {
                 }
                 Ok(run)
             };
-            shown(searched_by(measure).await)
+            render(searched_by(measure).await)
         };
-        let why = "/s could not be measured: starved: free clients sent late\n";
-        let never = starved_above(0.0).await;
+        let reason = "/s could not be measured: starved: free clients sent late\n";
+        let always_starved = starved_above(0.0).await;
         assert!(
-            never.contains("not measured") && never.contains(why),
-            "{never}"
+            always_starved.contains("not measured") && always_starved.contains(reason),
+            "{always_starved}"
         );
-        assert!(!never.contains("none held"), "{never}");
+        assert!(!always_starved.contains("none held"), "{always_starved}");
         let above = starved_above(7_000.0).await;
         assert!(
-            above.contains("at least ") && above.contains(why),
+            above.contains("at least ") && above.contains(reason),
             "{above}"
         );
     }
@@ -445,7 +455,7 @@ mod tests {
                 if measured.get() == number {
                     anyhow::bail!("node 2 has ended");
                 }
-                let mut run = good();
+                let mut run = valid_run();
                 (run.rate, run.latency_us.p99) = (plan.rate, 900);
                 Ok(run)
             })
@@ -459,7 +469,7 @@ mod tests {
         assert_eq!(steps.len(), 2);
         assert!(steps[0].held && steps[1].why == "broke off: node 2 has ended");
         assert!(searched.error.is_some());
-        assert!(shown(searched).contains("not measured"));
+        assert!(render(searched).contains("not measured"));
 
         // After all steps and the run at the rate that was found.
         let searched = broken_at(1 + STEPS + 1 + 1).await;
@@ -473,7 +483,7 @@ mod tests {
     async fn holding_below(limit: f64) -> (Searched, usize) {
         let long = Cell::new(0);
         let measure = async |plan: Plan| {
-            let mut run = good();
+            let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
             if let Some(rate) = plan.rate.filter(|_| plan.window.measured > STEP) {
                 run.timeouts = u64::from(rate > limit);
@@ -489,8 +499,8 @@ mod tests {
     #[tokio::test]
     async fn highest_rate_is_found_with_few_full_length_runs() {
         let (searched, _) = holding_below(f64::MAX).await;
-        let found = searched.search.rate.expect("every rate holds");
-        for (share, most) in [
+        let max_rate = searched.search.rate.expect("every rate holds");
+        for (share, max_steps) in [
             (0.97, 2),
             (0.9, 4),
             (0.8, 6),
@@ -498,14 +508,14 @@ mod tests {
             (0.3, 10),
             (0.01, 15),
         ] {
-            let limit = found * share;
+            let limit = max_rate * share;
             let (searched, long) = holding_below(limit).await;
             let rate = searched.search.rate.expect("lower rates hold");
             assert!(
                 rate <= limit && rate * CLOSE * 1.02 >= limit,
                 "{rate} of {limit}"
             );
-            assert!(long <= most + SHARES.len(), "{share}: {long} runs");
+            assert!(long <= max_steps + SHARES.len(), "{share}: {long} runs");
             let shares: Vec<_> = searched.runs.iter().map(|run| run.share).collect();
             assert_eq!(shares, [None, Some(100), Some(90), Some(70), Some(50)]);
             assert_eq!(searched.runs[1].rate, Some(rate));
@@ -519,7 +529,7 @@ mod tests {
     async fn aborted_search_reports_the_rate_that_held_as_a_lower_bound() {
         let long = Cell::new(0);
         let measure = async |plan: Plan| {
-            let mut run = good();
+            let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
             if plan.rate.is_some() && plan.window.measured > STEP {
                 long.set(long.get() + 1);
@@ -532,7 +542,7 @@ mod tests {
         let shares: Vec<_> = searched.runs.iter().map(|run| run.share).collect();
         assert_eq!(shares, [None, Some(100), None]);
         assert_eq!(searched.search.rate, searched.runs[1].rate);
-        let table = shown(searched);
+        let table = render(searched);
         assert!(table.contains("at least "), "{table}");
     }
 
@@ -554,7 +564,7 @@ mod tests {
     async fn safety_violation_at_a_higher_rate_invalidates_lower_rates() {
         let measured = Cell::new(0_usize);
         let measure = async |plan: Plan| {
-            let mut run = good();
+            let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
             match measured.replace(measured.get() + 1).checked_sub(1 + STEPS) {
                 Some(0 | 1) => run.latency_us.p99 = 90_000,
@@ -572,31 +582,31 @@ mod tests {
 
     #[test]
     fn a_step_holds_when_it_is_valid_complete_and_fast_enough() {
-        let mut run = good();
+        let mut run = valid_run();
         run.latency_us.p99 = 9_000;
-        assert!(judged(&run, 100.0, 10_000).held);
-        assert_eq!(judged(&run, 100.0, 8_999).why, "p99 is 9000 µs");
+        assert!(evaluate_step(&run, 100.0, 10_000).held);
+        assert_eq!(evaluate_step(&run, 100.0, 8_999).why, "p99 is 9000 µs");
         run.timeouts = 2;
         assert_eq!(
-            judged(&run, 100.0, 10_000).why,
+            evaluate_step(&run, 100.0, 10_000).why,
             "2 operations were not done"
         );
         run.timeouts = 0;
         (run.operations, run.aborted) = (9_800, 200);
-        assert!(judged(&run, 100.0, 10_000).held);
+        assert!(evaluate_step(&run, 100.0, 10_000).held);
         run.aborted = 300;
         assert_eq!(
-            judged(&run, 100.0, 10_000).why,
+            evaluate_step(&run, 100.0, 10_000).why,
             "300 transactions were aborted"
         );
         run.verdict.valid = false;
         run.verdict.reasons = vec!["rate: too slow".to_owned()];
-        assert_eq!(judged(&run, 100.0, 10_000).why, "rate: too slow");
-        // It says nothing about the system at this rate.
-        let parted = "parted: node 1 is alone";
-        run.verdict.reasons.push(parted.to_owned());
-        let step = judged(&run, 100.0, 10_000);
-        assert!(step.why == parted && !step.is_measured(), "{step:?}");
+        assert_eq!(evaluate_step(&run, 100.0, 10_000).why, "rate: too slow");
+        // A disconnected cluster gives no evidence about the system at this rate.
+        let disconnection = "parted: node 1 is alone";
+        run.verdict.reasons.push(disconnection.to_owned());
+        let step = evaluate_step(&run, 100.0, 10_000);
+        assert!(step.why == disconnection && !step.is_measured(), "{step:?}");
     }
 
     #[tokio::test]
@@ -608,7 +618,7 @@ mod tests {
             (8_000, 8_000.0, false),
         ] {
             let measure = async |plan: Plan| {
-                let mut run = good();
+                let mut run = valid_run();
                 run.faults.clear();
                 (run.rate, run.clients, run.throughput_ops) = (plan.rate, 64, limit);
                 run.service_us.p50 = service_us;
@@ -619,7 +629,7 @@ mod tests {
                 };
                 Ok(run)
             };
-            let text = shown(searched_by(measure).await);
+            let text = render(searched_by(measure).await);
             assert_eq!(
                 text.contains("raft at least ") && text.contains("--clients"),
                 is_capped,

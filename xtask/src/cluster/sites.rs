@@ -81,7 +81,9 @@ pub(super) fn first(count: u16, links: &Links) -> anyhow::Result<Vec<Site>> {
             "--proposers {count} needs as many nodes, but there are {nodes}; raise --nodes"
         )));
     }
-    Ok((0..count.into()).map(|at| Site::at(at, links)).collect())
+    Ok((0..count.into())
+        .map(|index| Site::at(index, links))
+        .collect())
 }
 
 /// Parses `--clients-at`: `all`, or a list of region names and node numbers.
@@ -90,13 +92,17 @@ pub(super) fn first(count: u16, links: &Links) -> anyhow::Result<Vec<Site>> {
 /// A refusal that lists the known locations.
 pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     if list.trim().eq_ignore_ascii_case("all") {
-        return Ok((0..links.nodes()).map(|at| Site::at(at, links)).collect());
+        return Ok((0..links.nodes())
+            .map(|position| Site::at(position, links))
+            .collect());
     }
-    let invalid = |why: String| refusal(format!("invalid --clients-at '{list}': {why}"));
+    let invalid = |reason: String| refusal(format!("invalid --clients-at '{list}': {reason}"));
     let region = |word: &str| links.regions()?.find(word);
     let node = |word: &str| {
         let number: usize = word.trim_start_matches("node").trim().parse().ok()?;
-        number.checked_sub(1).filter(|at| *at < links.nodes())
+        number
+            .checked_sub(1)
+            .filter(|position| *position < links.nodes())
     };
     let mut indices = Vec::new();
     for word in list.split(',').map(str::trim) {
@@ -116,7 +122,10 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
         }
         indices.push(index);
     }
-    Ok(indices.into_iter().map(|at| Site::at(at, links)).collect())
+    Ok(indices
+        .into_iter()
+        .map(|position| Site::at(position, links))
+        .collect())
 }
 
 #[cfg(test)]

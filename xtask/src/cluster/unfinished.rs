@@ -44,12 +44,12 @@ impl Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        let kept = match self.runs {
+        let summary = match self.runs {
             0 => return,
             1 => "the run that had ended is kept".to_owned(),
             runs => format!("the {runs} runs that had ended are kept"),
         };
         let path = self.path.to_string_lossy();
-        eshowln!("{kept}: cargo xtask report {}", quoted(&path));
+        eshowln!("{summary}: cargo xtask report {}", quoted(&path));
     }
 }

@@ -8,14 +8,14 @@ use consensus_core::check::{linearizable, serializable};
 /// it, if any are.
 pub(crate) fn judge(records: &ClientRecords, unchecked: Option<String>) -> Option<CheckReport> {
     let history = records.history()?;
-    let judged = match records.unreadable() {
+    let verdict = match records.unreadable() {
         Some(unreadable) => Err(unreadable),
         None => linearizable::check(history)
             // A lost write that was later overwritten shows only in the version numbers.
             .and_then(|report| linearizable::check_versions(history).map(|()| report))
             .map_err(|error| error.to_string()),
     };
-    let (operations, ok, detail) = match (judged, unchecked) {
+    let (operations, ok, detail) = match (verdict, unchecked) {
         (Err(broken), _) => (history.len(), false, broken),
         (Ok(report), Some(unchecked)) => (report.operations, false, unchecked),
         (Ok(report), None) => (report.operations, true, String::new()),

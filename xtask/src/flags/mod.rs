@@ -175,8 +175,8 @@ mod tests {
     use std::ffi::OsString;
 
     fn parse(line: &str) -> Result<Arguments, (String, bool)> {
-        let words = std::iter::once("xtask").chain(line.split_whitespace());
-        parse_from(words.map(OsString::from))
+        let args = std::iter::once("xtask").chain(line.split_whitespace());
+        parse_from(args.map(OsString::from))
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_wrong_flag_is_one_line_that_names_it() {
-        for (line, named) in [
+        for (line, expected_flag) in [
             ("cluster --nodes 0", "--nodes"),
             ("cluster --nodes three", "--nodes"),
             ("cluster --clients 0", "--clients"),
@@ -258,7 +258,7 @@ mod tests {
             assert!(error, "{line}");
             assert_eq!(text.lines().count(), 1, "{line}: {text}");
             assert!(text.starts_with("error: "), "{line}: {text}");
-            assert!(text.contains(named), "{line}: {text}");
+            assert!(text.contains(expected_flag), "{line}: {text}");
         }
     }
 
@@ -342,8 +342,8 @@ mod tests {
     fn help_names_every_fault_that_real_processes_can_have() {
         let (text, _) = parse("cluster --help").expect_err("help is not a command");
         for kind in FaultKind::ALL {
-            let is_named = text.contains(&format!("`{kind}"));
-            assert_eq!(is_named, *kind != FaultKind::Skew, "{kind}");
+            let is_mentioned = text.contains(&format!("`{kind}"));
+            assert_eq!(is_mentioned, *kind != FaultKind::Skew, "{kind}");
         }
     }
 

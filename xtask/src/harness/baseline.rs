@@ -16,14 +16,14 @@ use std::collections::BTreeMap;
 ///
 /// # Errors
 /// A refusal when it cannot start.
-pub(crate) fn run(which: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
+pub(crate) fn run(baseline: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
     let runtime = config.runtime()?;
-    runtime.block_on(serve(which, config, identity))
+    runtime.block_on(serve(baseline, config, identity))
 }
 
-async fn serve(which: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
+async fn serve(baseline: Baseline, config: &Config, identity: Identity) -> anyhow::Result<u8> {
     let terminated = terminated()?;
-    let floor = baseline::gateway(which, &config.data).map_err(refused)?;
+    let floor = baseline::gateway(baseline, &config.data).map_err(refused)?;
     let endpoint = Endpoint::bind(EndpointConfig {
         node: NodeId(config.node),
         boot: Boot(1),

@@ -24,7 +24,7 @@ impl Harness for Benchmarks {
 
     fn run_baseline(&self, config: &Config, identity: Identity) -> anyhow::Result<u8> {
         match Baseline::named(&config.algorithm) {
-            Some(which) => baseline::run(which, config, identity),
+            Some(baseline) => baseline::run(baseline, config, identity),
             None => Err(refusal(format!("`{}` is not a baseline", config.algorithm))),
         }
     }

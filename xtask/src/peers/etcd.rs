@@ -18,8 +18,9 @@ fn command(index: usize, members: &[Addresses], data: &Path) -> io::Result<Comma
         .zip(members)
         .map(|(index, member)| format!("m{index}=http://{}", member.peer))
         .collect();
-    let own = &members[index];
-    let [client, peer] = [own.client, own.peer].map(|address| format!("http://{address}"));
+    let local_member = &members[index];
+    let [client, peer] =
+        [local_member.client, local_member.peer].map(|address| format!("http://{address}"));
     let mut command = Command::new("etcd");
     command
         .args(["--name", &format!("m{index}"), "--log-level", "error"])

@@ -108,13 +108,13 @@ fn executable(printed: &str) -> Option<PathBuf> {
 }
 
 fn is_installed(program: &str) -> bool {
-    let asked = Command::new(program)
+    let exit_status = Command::new(program)
         .arg("--version")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
-    asked.is_ok_and(|status| status.success())
+    exit_status.is_ok_and(|status| status.success())
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ pub(super) fn show(
     // Capture this first: the tree may be at another commit when the runs end.
     let environment = cluster::environment(BUSY);
     let (mut rows, mut runs) = (Vec::new(), Vec::new());
-    let ended = signals.run(async {
+    let result = signals.run(async {
         measure(catalogue, program, systems, &mut rows, &mut runs).await?;
         Ok(DONE)
     });
@@ -122,7 +122,7 @@ pub(super) fn show(
         report(environment, runs).write(directory)?;
         crate::output::eshowln!("report: {}", directory.join("report.html").display());
     }
-    ended
+    result
 }
 
 pub(super) fn report(environment: Environment, runs: Vec<Run>) -> Report {
@@ -148,7 +148,7 @@ async fn measure(
         if peers.is_empty() {
             continue;
         }
-        let (mut turns, mut bandwidths) = (vec![Vec::new(); peers.len() + OURS.len()], Vec::new());
+        let (mut rounds, mut bandwidths) = (vec![Vec::new(); peers.len() + OURS.len()], Vec::new());
         for turn in 0..TURNS {
             crate::output::eshowln!("real nodes, {}, turn {} of {TURNS}", load.title(), turn + 1);
             let mut measured = Vec::new();
@@ -156,8 +156,8 @@ async fn measure(
                 measured.push(peer.run(program, load).await?);
             }
             measured.extend(ours(catalogue, load).await?);
-            for (turns, mut run) in turns.iter_mut().zip(measured) {
-                turns.push(figures(&run));
+            for (rounds, mut run) in rounds.iter_mut().zip(measured) {
+                rounds.push(figures(&run));
                 run.repetition = turn;
                 runs.push(run);
             }
@@ -167,7 +167,7 @@ async fn measure(
         }
         let titles = peers.iter().map(|peer| peer.title.clone());
         let titles = titles.chain(OURS.map(str::to_owned));
-        let mut lines: Vec<Line> = titles.zip(turns.into_iter().map(of_turns)).collect();
+        let mut lines: Vec<Line> = titles.zip(rounds.into_iter().map(of_turns)).collect();
         rows.push(Row {
             load,
             ours: lines.split_off(peers.len()),
@@ -265,8 +265,8 @@ async fn ours(catalogue: Catalogue, load: Load) -> anyhow::Result<Vec<Run>> {
     }
     let inline = format!("{line} --algorithm multipaxos,raft");
     let mut runs = cluster::runs(&inline, true, catalogue).await?;
-    let apart = format!("{line} --algorithm raft --apply-apart");
-    for mut run in cluster::runs(&apart, false, catalogue).await? {
+    let apply_apart = format!("{line} --algorithm raft --apply-apart");
+    for mut run in cluster::runs(&apply_apart, false, catalogue).await? {
         // A report would otherwise take it for a repetition of the other Raft.
         run.options.insert("apply".to_owned(), "apart".to_owned());
         runs.insert(runs.len() - 1, run);

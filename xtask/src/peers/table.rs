@@ -25,32 +25,32 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    fn median(turns: &[Self]) -> Self {
-        let of = |part: fn(&Self) -> f64| {
-            let parts: Vec<f64> = turns.iter().map(part).collect();
+    fn median(rounds: &[Self]) -> Self {
+        let median_of = |part: fn(&Self) -> f64| {
+            let parts: Vec<f64> = rounds.iter().map(part).collect();
             // Skipping unknown values would bias the result.
             let are_known = parts.iter().all(|part| !part.is_nan());
             median(&parts).filter(|_| are_known).unwrap_or(f64::NAN)
         };
         Self {
-            ops: of(|turn| turn.ops),
-            p50_us: of(|turn| turn.p50_us),
-            p99_us: of(|turn| turn.p99_us),
-            cpu_us: of(|turn| turn.cpu_us),
-            rss_mib: of(|turn| turn.rss_mib),
+            ops: median_of(|turn| turn.ops),
+            p50_us: median_of(|turn| turn.p50_us),
+            p99_us: median_of(|turn| turn.p99_us),
+            cpu_us: median_of(|turn| turn.cpu_us),
+            rss_mib: median_of(|turn| turn.rss_mib),
         }
     }
 
     /// Formats the figures, each with its ratio to the best of `peers`, if there are any.
     fn cells(&self, peers: &[Self]) -> [String; 5] {
-        let shown = |number: f64, decimals: usize| match number.is_nan() {
+        let format_number = |number: f64, decimals: usize| match number.is_nan() {
             true => "–".to_owned(),
             false => format!("{number:.decimals$}"),
         };
-        let cell = |of: fn(&Self) -> f64, better: fn(f64, f64) -> f64| {
-            let best = peers.iter().map(of).reduce(better);
-            let ratio = best.map(|best| format!(" ({}×)", shown(of(self) / best, 2)));
-            shown(of(self), 0) + &ratio.unwrap_or_default()
+        let cell = |select: fn(&Self) -> f64, better: fn(f64, f64) -> f64| {
+            let best = peers.iter().map(select).reduce(better);
+            let ratio = best.map(|best| format!(" ({}×)", format_number(select(self) / best, 2)));
+            format_number(select(self), 0) + &ratio.unwrap_or_default()
         };
         [
             cell(|figures| figures.ops, f64::max),
@@ -67,9 +67,9 @@ type Cell = Result<Figures, String>;
 
 /// The medians of the repetitions. One invalid repetition invalidates the cell, because skipping it
 /// would bias the result.
-pub(super) fn of_turns(turns: Vec<Cell>) -> Cell {
-    let valid: Result<Vec<_>, _> = turns.into_iter().collect();
-    valid.map(|turns| Figures::median(&turns))
+pub(super) fn of_turns(rounds: Vec<Cell>) -> Cell {
+    let valid: Result<Vec<_>, _> = rounds.into_iter().collect();
+    valid.map(|rounds| Figures::median(&rounds))
 }
 
 /// The title of a system, and its result.
@@ -114,8 +114,8 @@ pub(super) fn table(rows: &[Row], profile: &str) -> String {
                 let mut cells = vec![format!("  {name}")];
                 match cell {
                     Ok(figures) => cells.extend(figures.cells(&peers)),
-                    Err(why) => {
-                        notes.push_str(&format!("invalid: {name}, {title}: {why}\n"));
+                    Err(error) => {
+                        notes.push_str(&format!("invalid: {name}, {title}: {error}\n"));
                         cells.push("invalid".to_owned());
                     }
                 }
@@ -149,8 +149,8 @@ pub(super) fn table(rows: &[Row], profile: &str) -> String {
 pub(super) fn figures(run: &Run) -> Cell {
     if !run.verdict.valid {
         // Reasons for invalidity come before warnings.
-        let why = run.verdict.reasons.first();
-        return Err(why.map_or_else(|| "no reason was given".to_owned(), Clone::clone));
+        let reason = run.verdict.reasons.first();
+        return Err(reason.map_or_else(|| "no reason was given".to_owned(), Clone::clone));
     }
     // All costs are zero if any is missing.
     let is_reported = run.per_operation != PerOperation::default();
@@ -197,17 +197,22 @@ mod tests {
 
     #[test]
     fn the_widest_row_fits_the_terminal_unwrapped_and_shows_the_floors() {
-        let of = |ops, figure| Figures {
+        let figures_with = |ops, figure| Figures {
             ops,
             p50_us: figure,
             p99_us: figure,
             cpu_us: figure,
             rss_mib: 1_000.0,
         };
-        let ours = Ok(of(100_000.0, 999_999.0));
+        let ours = Ok(figures_with(100_000.0, 999_999.0));
         let mut row = row(
             7,
-            vec![Ok(of(1_000.0, 999_999.0)), ours.clone(), ours.clone(), ours],
+            vec![
+                Ok(figures_with(1_000.0, 999_999.0)),
+                ours.clone(),
+                ours.clone(),
+                ours,
+            ],
         );
         row.disk_ops = Some(69.0);
         let text = table(&[row], "release");
@@ -238,8 +243,8 @@ mod tests {
     #[test]
     fn the_report_ranks_etcd_beside_our_nodes_and_has_no_cost_that_it_does_not_tell() {
         let etcd: Run = serde_json::from_str(ANSWER).expect("it is a run");
-        let known = figures(&etcd).expect("it is valid");
-        assert_eq!((known.ops, known.cpu_us), (4500.5, 310.5));
+        let measured = figures(&etcd).expect("it is valid");
+        assert_eq!((measured.ops, measured.cpu_us), (4500.5, 310.5));
         let mut raft = etcd.clone();
         (raft.algorithm, raft.throughput_ops) = ("raft".to_owned(), 9_000.0);
         raft.per_operation.messages = 4.25;
@@ -285,12 +290,12 @@ mod tests {
     fn costs_that_a_node_did_not_tell_are_unknown_and_not_zero() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
-        let known = figures(&report.runs[0]).expect("it is valid");
+        let measured = figures(&report.runs[0]).expect("it is valid");
         report.runs[0].per_operation = PerOperation::default();
         report.runs[0].rss_bytes_max = 0;
         let unknown = figures(&report.runs[0]).expect("it is valid");
-        for figures in [unknown, Figures::median(&[known, unknown, known])] {
-            assert_eq!(figures.cells(&[known])[3..], ["– (–×)", "– (–×)"]);
+        for figures in [unknown, Figures::median(&[measured, unknown, measured])] {
+            assert_eq!(figures.cells(&[measured])[3..], ["– (–×)", "– (–×)"]);
         }
     }
 
@@ -299,22 +304,32 @@ mod tests {
     fn an_invalid_run_marks_its_cell_and_leaves_the_others() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let report: Report = serde_json::from_str(sample).expect("a report");
-        let good = report.runs[0].clone();
-        let mut starved = good.clone();
+        let valid = report.runs[0].clone();
+        let mut starved = valid.clone();
         starved.verdict.valid = false;
         starved.verdict.reasons = vec!["starved: free clients sent late".to_owned()];
-        let turns = |last: &Run| of_turns([&good, &good, last].map(figures).to_vec());
+        let median_with = |last: &Run| of_turns([&valid, &valid, last].map(figures).to_vec());
         let rows = [1, 4].map(|load| {
-            let multipaxos = turns(if load == 4 { &starved } else { &good });
-            row(load, vec![turns(&good), multipaxos, turns(&good)])
+            let multipaxos = median_with(if load == 4 { &starved } else { &valid });
+            row(
+                load,
+                vec![median_with(&valid), multipaxos, median_with(&valid)],
+            )
         });
         let text = table(&rows, MEASURE);
         assert_eq!(text.matches(" 5003 ").count(), 5, "{text}");
-        let why =
+        let reason =
             "invalid: multipaxos, 64 clients, 1000 /s, 256 B: starved: free clients sent late\n";
-        assert!(text.contains(why), "{text}");
+        assert!(text.contains(reason), "{text}");
         // An invalid peer cell yields no ratios.
-        let rows = [row(0, vec![turns(&starved), turns(&good), turns(&good)])];
+        let rows = [row(
+            0,
+            vec![
+                median_with(&starved),
+                median_with(&valid),
+                median_with(&valid),
+            ],
+        )];
         let text = table(&rows, MEASURE);
         assert!(text.contains(" 10000 ") && !text.contains('×'), "{text}");
     }

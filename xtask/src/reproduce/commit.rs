@@ -19,14 +19,18 @@ const DELAY: Duration = Duration::from_millis(1);
 /// Too short to change the order of any events.
 const SYNC: Duration = Duration::from_micros(1);
 
-fn bill<A>(options: A::Options, apart: bool, votes: &[Vote]) -> Result<Bill, String>
+fn transaction_cost<A>(
+    options: A::Options,
+    has_separate_coordinator: bool,
+    votes: &[Vote],
+) -> Result<Bill, String>
 where
     A: Algorithm<Request = Request, Event = Event>,
 {
-    let first = if apart { 2 } else { 1 };
+    let first = if has_separate_coordinator { 2 } else { 1 };
     let votes: Vec<_> = (first..).map(NodeId).zip(votes.iter().cloned()).collect();
     let laboratory = Laboratory {
-        nodes: votes.len() + usize::from(apart),
+        nodes: votes.len() + usize::from(has_separate_coordinator),
         options,
         delay: DELAY,
         sync: SYNC,
@@ -41,40 +45,48 @@ fn yes() -> Vote {
 }
 
 /// `apart|among decides|known|messages|all|writes`.
-pub(super) fn transaction(protocol: &str, words: &[&str]) -> Measured {
-    let delays = |moment: Duration| (moment.as_nanos() / DELAY.as_nanos()) as f64;
-    let [place @ ("apart" | "among"), what] = words else {
+pub(super) fn transaction(protocol: &str, args: &[&str]) -> Measured {
+    let delays = |time: Duration| (time.as_nanos() / DELAY.as_nanos()) as f64;
+    let [placement @ ("apart" | "among"), metric] = args else {
         return None;
     };
-    let figure = |bill: &Bill| match *what {
-        "decides" => Some(delays(bill.answered)),
-        "known" => Some(delays(bill.known)),
-        "messages" => Some(bill.messages_known as f64),
-        "all" => Some(bill.messages() as f64),
-        "writes" => Some(bill.writes_answered as f64),
+    let figure = |cost: &Bill| match *metric {
+        "decides" => Some(delays(cost.answered)),
+        "known" => Some(delays(cost.known)),
+        "messages" => Some(cost.messages_known as f64),
+        "all" => Some(cost.messages() as f64),
+        "writes" => Some(cost.writes_answered as f64),
         _ => None,
     };
     figure(&Bill::default())?;
     Some(by_nodes(|nodes| {
-        let (apart, votes) = (*place == "apart", vec![yes(); nodes.into()]);
-        let bill = if protocol == "twophase" {
-            bill::<TwoPhase>(twophase::Options::default(), apart, &votes)
+        let (has_separate_coordinator, votes) = (*placement == "apart", vec![yes(); nodes.into()]);
+        let cost = if protocol == "twophase" {
+            transaction_cost::<TwoPhase>(
+                twophase::Options::default(),
+                has_separate_coordinator,
+                &votes,
+            )
         } else {
-            bill::<ThreePhase>(threephase::Options::default(), apart, &votes)
+            transaction_cost::<ThreePhase>(
+                threephase::Options::default(),
+                has_separate_coordinator,
+                &votes,
+            )
         }?;
-        Ok(figure(&bill).unwrap_or_default())
+        Ok(figure(&cost).unwrap_or_default())
     }))
 }
 
 /// The coordinator's records, forced writes and messages per participant (of three), then the same
 /// counts for one participant.
-pub(super) fn presumption(presumed: &str, words: &[&str]) -> Measured {
+pub(super) fn presumption(presumed: &str, args: &[&str]) -> Measured {
     let presumption = match presumed {
         "nothing" => Presumption::Nothing,
         "abort" => Presumption::Abort,
         _ => Presumption::Commit,
     };
-    let last = match words {
+    let last = match args {
         ["commit"] => yes(),
         ["abort"] => Vote::No {
             reason: Bytes::new(),
@@ -82,7 +94,7 @@ pub(super) fn presumption(presumed: &str, words: &[&str]) -> Measured {
         ["read"] => Vote::ReadOnly,
         _ => return None,
     };
-    let first = if words == ["read"] {
+    let first = if args == ["read"] {
         last.clone()
     } else {
         yes()
@@ -91,9 +103,9 @@ pub(super) fn presumption(presumed: &str, words: &[&str]) -> Measured {
         presumption,
         ..twophase::Options::default()
     };
-    let bill = bill::<TwoPhase>(options, true, &[first.clone(), first, last]);
-    Some(bill.map(|bill| {
-        let (coordinator, participant) = (bill.counts[0], bill.counts[1]);
+    let cost = transaction_cost::<TwoPhase>(options, true, &[first.clone(), first, last]);
+    Some(cost.map(|cost| {
+        let (coordinator, participant) = (cost.counts[0], cost.counts[1]);
         // A participant that votes no gets the request, but not the outcome.
         let sent = (coordinator.messages as f64 / 3.0).ceil();
         let Counts {

@@ -41,20 +41,20 @@ fn decree(nodes: u16, thrifty: bool) -> Result<Decision, String> {
     laboratory.decide::<Paxos>(NodeId(1), &duel_request(NodeId(1)), &chosen)
 }
 
-pub(super) fn paxos(words: &[&str]) -> Measured {
-    let figure: fn(Decision) -> u64 = match words {
+pub(super) fn paxos(args: &[&str]) -> Measured {
+    let figure: fn(Decision) -> u64 = match args {
         ["delays"] => |decision| decision.asked.latency.as_millis() as u64,
         ["messages" | "thrifty"] => |decision| decision.asked.messages,
         ["learners"] => |decision| decision.everybody.messages - decision.asked.messages,
         ["writes"] => |decision| decision.asked.sequential_writes,
         _ => return None,
     };
-    let thrifty = words == ["thrifty"];
+    let thrifty = args == ["thrifty"];
     Some(by_nodes(|nodes| Ok(figure(decree(nodes, thrifty)?) as f64)))
 }
 
-fn part(cost: Cost, words: &[&str]) -> Option<u64> {
-    Some(match words {
+fn part(cost: Cost, args: &[&str]) -> Option<u64> {
+    Some(match args {
         ["delays"] => cost.delays,
         ["messages"] => cost.messages,
         ["writes" | "first", ..] => cost.sequential_writes,
@@ -67,50 +67,50 @@ fn streamed(messages: u64) -> f64 {
     messages as f64 / f64::from(STREAM)
 }
 
-pub(super) fn multipaxos(words: &[&str]) -> Measured {
+pub(super) fn multipaxos(args: &[&str]) -> Measured {
     let options = multipaxos::Options {
-        parallel_write: words != ["writes", "first"],
+        parallel_write: args != ["writes", "first"],
         ..multipaxos::Options::default()
     };
-    if words == ["stream"] {
+    if args == ["stream"] {
         return Some(by_nodes(|nodes| {
             let counts = VirtualTime::<MultiPaxos, LogLoad>::stream(nodes, &options, STREAM)?;
             Ok(streamed(counts.messages))
         }));
     }
-    part(Cost::default(), words)?;
+    part(Cost::default(), args)?;
     Some(by_nodes(|nodes| {
         let cost = cost::of::<MultiPaxos, LogLoad>(nodes, &options)?;
-        Ok(part(cost, words).unwrap_or_default() as f64)
+        Ok(part(cost, args).unwrap_or_default() as f64)
     }))
 }
 
-pub(super) fn raft(words: &[&str]) -> Measured {
+pub(super) fn raft(args: &[&str]) -> Measured {
     let options = raft::Options {
-        parallel_write: words != ["writes", "first"],
+        parallel_write: args != ["writes", "first"],
         ..raft::Options::default()
     };
     let stream = |nodes| {
         let counts = VirtualTime::<Raft, LogLoad>::stream(nodes, &options, STREAM)?;
         Ok(streamed(counts.messages))
     };
-    match words {
-        ["election", what] => return elected(false, what),
-        ["pre-vote", what] => return elected(true, what),
+    match args {
+        ["election", metric] => return elected(false, metric),
+        ["pre-vote", metric] => return elected(true, metric),
         ["stream"] => return Some(by_nodes(stream)),
         // The leader sends or receives every message. Add the client's two.
         ["leader"] => return Some(by_nodes(|nodes| Ok(stream(nodes)? + 2.0))),
         _ => {}
     }
-    part(Cost::default(), words)?;
+    part(Cost::default(), args)?;
     Some(by_nodes(|nodes| {
         let cost = cost::of::<Raft, LogLoad>(nodes, &options)?;
-        Ok(part(cost, words).unwrap_or_default() as f64)
+        Ok(part(cost, args).unwrap_or_default() as f64)
     }))
 }
 
-fn elected(pre_vote: bool, what: &str) -> Measured {
-    let figure: fn((u64, u64)) -> u64 = match what {
+fn elected(pre_vote: bool, metric: &str) -> Measured {
+    let figure: fn((u64, u64)) -> u64 = match metric {
         "delays" => |(delays, _)| delays,
         "messages" => |(_, messages)| messages,
         _ => return None,
@@ -120,8 +120,8 @@ fn elected(pre_vote: bool, what: &str) -> Measured {
     }))
 }
 
-pub(super) fn sites(words: &[&str]) -> Measured {
-    let latency: fn(usize) -> Result<Duration, String> = match words {
+pub(super) fn sites(args: &[&str]) -> Measured {
+    let latency: fn(usize) -> Result<Duration, String> = match args {
         ["multipaxos"] => |leader| {
             let options = multipaxos::Options {
                 elections: false,

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Elections per row of outage times.
 const OUTAGES: u64 = 1_000;
 /// First elections per split vote rate.
-const FIRSTS: u64 = 4_000;
+const FIRST_ELECTIONS: u64 = 4_000;
 /// Elections per row of the wide-area table.
 const WIDE: u64 = 2_000;
 
@@ -26,41 +26,45 @@ fn outages(election: &Election, count: u64) -> Result<Vec<f64>, String> {
     Ok(outages)
 }
 
-/// The `below` quantile of `sorted`, by nearest rank.
-fn quantile(sorted: &[f64], below: f64) -> f64 {
-    let rank = (sorted.len() as f64 * below).ceil() as usize;
+/// The `fraction` quantile of `sorted`, by nearest rank.
+fn quantile(sorted: &[f64], fraction: f64) -> f64 {
+    let rank = (sorted.len() as f64 * fraction).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 
 /// `LEAST MOST`, in milliseconds: quantiles of outages.
-pub(super) fn outage(words: &[&str]) -> Measured {
-    let [least, most] = words else { return None };
-    let (least, most) = (parse(least)?, parse(most)?);
-    let timeout = Duration::from_millis(least)..=Duration::from_millis(most);
+pub(super) fn outage(args: &[&str]) -> Measured {
+    let [min, max] = args else { return None };
+    let (min, max) = (parse(min)?, parse(max)?);
+    let timeout = Duration::from_millis(min)..=Duration::from_millis(max);
     let outages = outages(&Election::published(timeout), OUTAGES);
     let quantiles = [0.1, 0.5, 0.9, 0.99, 1.0];
-    Some(outages.map(|sorted| quantiles.map(|below| quantile(&sorted, below)).to_vec()))
+    Some(outages.map(|sorted| {
+        quantiles
+            .map(|fraction| quantile(&sorted, fraction))
+            .to_vec()
+    }))
 }
 
 /// `SERVERS ALIVE SHARE`: the predicted and the measured probability of a split vote.
-pub(super) fn split(words: &[&str]) -> Measured {
-    let [servers, alive, share] = words else {
+pub(super) fn split(args: &[&str]) -> Measured {
+    let [servers, alive, share] = args else {
         return None;
     };
     let (servers, alive, share) = (parse(servers)?, parse(alive)?, parse(share)?);
-    let split = (0..FIRSTS)
+    let split = (0..FIRST_ELECTIONS)
         .map(|seed| splits(servers, alive, share, seed).map(u32::from))
         .sum::<Result<u32, String>>();
     Some(split.map(|split| {
-        let simulated = f64::from(split) / FIRSTS as f64;
+        let simulated = f64::from(split) / FIRST_ELECTIONS as f64;
         vec![split_probability(servers, alive, share), simulated]
     }))
 }
 
 /// `DOWN`: the mean and 99.9th percentile outage in a wide-area cluster, with that many servers
 /// down besides the leader.
-pub(super) fn wide(words: &[&str]) -> Measured {
-    let [down] = words else { return None };
+pub(super) fn wide(args: &[&str]) -> Measured {
+    let [down] = args else { return None };
     let ms = Duration::from_millis;
     let election = Election {
         servers: 5,

@@ -15,8 +15,8 @@ const SUFFIXES: [u64; 4] = [0, 10, 100, 1_000];
 /// `raft|multipaxos has|lacks
 /// delays|messages|bytes`: the cost until the candidate leads. `all-delays|…`: until all entries
 /// are committed.
-pub(super) fn succession(words: &[&str]) -> Measured {
-    let [algorithm, target @ ("has" | "lacks"), what] = words else {
+pub(super) fn succession(args: &[&str]) -> Measured {
+    let [algorithm, target @ ("has" | "lacks"), metric] = args else {
         return None;
     };
     let succeed = match *algorithm {
@@ -24,18 +24,18 @@ pub(super) fn succession(words: &[&str]) -> Measured {
         "multipaxos" => succession::multipaxos,
         _ => return None,
     };
-    let figure: fn(Cost) -> u64 = match what.trim_start_matches("all-") {
+    let figure: fn(Cost) -> u64 = match metric.trim_start_matches("all-") {
         "delays" => |cost| cost.delays,
         "messages" => |cost| cost.messages,
         "bytes" => |cost| cost.bytes,
         _ => return None,
     };
     let rows = SUFFIXES.map(|suffix| {
-        let found = succeed(suffix, *target == "has")?;
-        let until = if what.starts_with("all-") {
-            found.repaired
+        let succession = succeed(suffix, *target == "has")?;
+        let until = if metric.starts_with("all-") {
+            succession.repaired
         } else {
-            found.elected
+            succession.elected
         };
         Ok(until.map_or(f64::INFINITY, |cost| figure(cost) as f64))
     });
@@ -44,8 +44,8 @@ pub(super) fn succession(words: &[&str]) -> Measured {
 
 /// `quorum-loss|constrained|chain multipaxos`, or the same with `raft` and optionally `pre-vote`
 /// and `check-quorum`.
-pub(super) fn partial(words: &[&str]) -> Measured {
-    let [shape, algorithm, remedies @ ..] = words else {
+pub(super) fn partial(args: &[&str]) -> Measured {
+    let [shape, algorithm, remedies @ ..] = args else {
         return None;
     };
     let shape = match *shape {
@@ -58,7 +58,7 @@ pub(super) fn partial(words: &[&str]) -> Measured {
         "multipaxos" => {
             let options = multipaxos::Options::default();
             let timeout = partial::multipaxos_timeout(&options);
-            partial::fail::<MultiPaxos>(shape, &options).map(|found| figures(found, timeout))
+            partial::fail::<MultiPaxos>(shape, &options).map(|verdict| figures(verdict, timeout))
         }
         "raft" => {
             let options = raft::Options {
@@ -67,15 +67,17 @@ pub(super) fn partial(words: &[&str]) -> Measured {
                 ..raft::Options::default()
             };
             let timeout = *options.election_timeout.end();
-            partial::fail::<Raft>(shape, &options).map(|found| figures(found, timeout))
+            partial::fail::<Raft>(shape, &options).map(|verdict| figures(verdict, timeout))
         }
         _ => return None,
     };
     Some(row)
 }
 
-fn figures(found: Verdict, timeout: Duration) -> Vec<f64> {
-    let progress = found.progress.map_or(f64::INFINITY, |it| it.as_secs_f64());
+fn figures(verdict: Verdict, timeout: Duration) -> Vec<f64> {
+    let progress = verdict
+        .progress
+        .map_or(f64::INFINITY, |time| time.as_secs_f64());
     let timeouts = progress / timeout.as_secs_f64();
-    vec![timeouts, progress * 1e3, found.epochs as f64]
+    vec![timeouts, progress * 1e3, verdict.epochs as f64]
 }

@@ -10,11 +10,13 @@ const DUELS: u64 = 60;
 const CUTOFF: u64 = 500;
 
 /// `POLICY undecided|attempts`, for 2, 3, 5 and 7 proposers.
-pub(super) fn duels(words: &[&str]) -> Measured {
-    let [policy, what @ ("undecided" | "attempts")] = words else {
+pub(super) fn duels(args: &[&str]) -> Measured {
+    let [policy, metric @ ("undecided" | "attempts")] = args else {
         return None;
     };
-    let policy = *POLICIES.iter().find(|known| known.name == *policy)?;
+    let policy = *POLICIES
+        .iter()
+        .find(|candidate| candidate.name == *policy)?;
     let figure = |proposers| {
         let (mut undecided, mut attempts) = (0, 0);
         for seed in 0..DUELS {
@@ -22,7 +24,7 @@ pub(super) fn duels(words: &[&str]) -> Measured {
             undecided += u64::from(verdict.decided.is_none());
             attempts += verdict.attempts;
         }
-        Ok(match *what {
+        Ok(match *metric {
             "undecided" => 100.0 * undecided as f64 / DUELS as f64,
             _ => attempts as f64 / DUELS as f64,
         })
@@ -31,15 +33,15 @@ pub(super) fn duels(words: &[&str]) -> Measured {
 }
 
 /// `two|three`: when a staged duel is decided, in delays.
-pub(super) fn duel(words: &[&str]) -> Measured {
+pub(super) fn duel(args: &[&str]) -> Measured {
     let d = STAGED_DELAY;
-    let starts = match words {
+    let starts = match args {
         ["two"] => vec![Duration::ZERO, d * 3 / 2],
         ["three"] => vec![Duration::ZERO, d * 4 / 3, d * 8 / 3],
         _ => return None,
     };
     Some(staged(5, &starts, d * 2_000).map(|(decided, _)| {
-        let delays = decided.map(|at| at.as_secs_f64() / d.as_secs_f64());
+        let delays = decided.map(|time| time.as_secs_f64() / d.as_secs_f64());
         vec![delays.unwrap_or(f64::INFINITY)]
     }))
 }

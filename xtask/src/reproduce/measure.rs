@@ -6,8 +6,8 @@ use super::{commit, consensus, elections, leaders, livelock};
 ///
 /// # Errors
 /// If the measurement is unknown or fails.
-pub(super) fn measure(what: &str) -> Result<Vec<f64>, String> {
-    let words: Vec<&str> = what.split(' ').collect();
+pub(super) fn measure(measurement: &str) -> Result<Vec<f64>, String> {
+    let words: Vec<&str> = measurement.split(' ').collect();
     let (kind, rest) = words.split_first().expect("split gives one at least");
     let row = match *kind {
         "paxos" => consensus::paxos(rest),
@@ -25,7 +25,7 @@ pub(super) fn measure(what: &str) -> Result<Vec<f64>, String> {
         "staged" => livelock::duel(rest),
         _ => None,
     };
-    row.unwrap_or_else(|| Err(format!("unknown measurement `{what}`")))
+    row.unwrap_or_else(|| Err(format!("unknown measurement `{measurement}`")))
 }
 
 /// A row's figures or the measurement's error. `None` if the name is unknown.

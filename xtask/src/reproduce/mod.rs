@@ -72,10 +72,10 @@ client has written the same keys.
 /// Runs `reproduce`.
 pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
     let titles = titles()?;
-    let only = flags.only.to_lowercase();
+    let filter = flags.only.to_lowercase();
     if !titles
         .iter()
-        .any(|title| title.to_lowercase().contains(&only))
+        .any(|title| title.to_lowercase().contains(&filter))
     {
         return Err(refusal(format!(
             "invalid --only '{}': no table has that in its title; there are: {}",
@@ -102,8 +102,8 @@ pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
 /// All titles.
 fn titles() -> anyhow::Result<Vec<String>> {
     let tables = TABLES.into_iter().map(|text| Ok(Table::read(text)?.title));
-    let own = [KILLED, SHARDS].map(|title| Ok(title.to_owned()));
-    tables.chain(own).collect()
+    let builtin_titles = [KILLED, SHARDS].map(|title| Ok(title.to_owned()));
+    tables.chain(builtin_titles).collect()
 }
 
 /// Result of one measurement.
@@ -112,17 +112,20 @@ type Measured = Result<Vec<f64>, String>;
 /// Measures all rows, one per core at a time. Each has its own seed, so the order does not matter.
 fn measured(tables: &[Table]) -> SortedMap<&str, Measured> {
     let rows = tables.iter().flat_map(|table| &table.rows);
-    let mut left: Vec<_> = rows.filter_map(|row| row.measure.as_deref()).collect();
-    left.sort_unstable();
-    left.dedup();
-    let (left, done) = (Mutex::new(left), Mutex::new(SortedMap::new()));
+    let mut remaining: Vec<_> = rows.filter_map(|row| row.measure.as_deref()).collect();
+    remaining.sort_unstable();
+    remaining.dedup();
+    let (remaining, done) = (Mutex::new(remaining), Mutex::new(SortedMap::new()));
     let work = || {
         loop {
-            let next = left.lock().expect("no worker panics with the lock").pop();
-            let Some(what) = next else { return };
-            let result = measure::measure(what);
+            let next = remaining
+                .lock()
+                .expect("no worker panics with the lock")
+                .pop();
+            let Some(measurement) = next else { return };
+            let result = measure::measure(measurement);
             let mut done = done.lock().expect("no worker panics with the lock");
-            done.insert(what, result);
+            done.insert(measurement, result);
         }
     };
     thread::scope(|scope| {
@@ -133,15 +136,15 @@ fn measured(tables: &[Table]) -> SortedMap<&str, Measured> {
     done.into_inner().expect("no worker panics with the lock")
 }
 
-/// Renders the tables whose titles contain `only`. Also returns the names of the failing rows.
-fn page(only: &str) -> anyhow::Result<(String, Vec<String>)> {
+/// Renders the tables whose titles contain `filter`. Also returns the names of the failing rows.
+fn page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
     let mut page = HEAD.to_owned();
     let mut failed = Vec::new();
-    let only = only.to_lowercase();
+    let filter = filter.to_lowercase();
     let mut tables = Vec::new();
     for text in TABLES {
         let table = Table::read(text)?;
-        if table.title.to_lowercase().contains(&only) {
+        if table.title.to_lowercase().contains(&filter) {
             tables.push(table);
         }
     }
@@ -153,27 +156,27 @@ fn page(only: &str) -> anyhow::Result<(String, Vec<String>)> {
         writeln!(page, "{}|", "|---".repeat(table.columns.len() + 2))?;
         for row in &table.rows {
             let ours = match &row.measure {
-                Some(what) => results
-                    .get(what.as_str())
+                Some(measurement) => results
+                    .get(measurement.as_str())
                     .cloned()
                     .context("every row was measured")?
-                    .map_err(|why| anyhow::anyhow!("{}, {}: {why}", table.title, row.name))?,
+                    .map_err(|error| anyhow::anyhow!("{}, {}: {error}", table.title, row.name))?,
                 None => Vec::new(),
             };
-            let ruling = table.judge(row, &ours)?;
-            if ruling == Ruling::Fails {
+            let verdict = table.judge(row, &ours)?;
+            if verdict == Ruling::Fails {
                 failed.push(format!("{}: {}", table.title, row.name));
             }
             let cells = table.cells(row, &ours).join(" | ");
-            writeln!(page, "| {} | {cells} | {ruling} |", row.name)?;
+            writeln!(page, "| {} | {cells} | {verdict} |", row.name)?;
         }
     }
-    if KILLED.to_lowercase().contains(&only) {
+    if KILLED.to_lowercase().contains(&filter) {
         let rows = coordinator_killed::rows().map_err(anyhow::Error::msg)?;
         let table = coordinator_killed::render(&rows);
         write!(page, "\n## {KILLED}\n\n{KILLED_NOTE}\n{table}\n")?;
     }
-    if SHARDS.to_lowercase().contains(&only) {
+    if SHARDS.to_lowercase().contains(&filter) {
         let table = shards::render(&shards::rows().map_err(anyhow::Error::msg)?);
         write!(page, "\n## {SHARDS}\n\n{SHARDS_NOTE}\n{table}\n")?;
     }
@@ -186,8 +189,8 @@ mod tests {
 
     #[test]
     fn unknown_title_is_rejected_and_reproduces_nothing() {
-        let only = "no such table".to_owned();
-        let error = command(&ReproduceFlags { only }).expect_err("there is none");
+        let filter = "no such table".to_owned();
+        let error = command(&ReproduceFlags { only: filter }).expect_err("there is none");
         assert!(error.is::<crate::exit_status::Refusal>());
         assert!(error.to_string().contains(KILLED), "{error}");
     }
@@ -196,10 +199,10 @@ mod tests {
     fn page_in_docs_matches_the_measurements_and_no_row_fails() {
         let (page, failed) = page("").expect("everything is measured");
         assert_eq!(failed, Vec::<String>::new());
-        let shown =
+        let published =
             std::fs::read_to_string(crate::cluster::root().join(PAGE)).expect("it is there");
         assert!(
-            page == shown,
+            page == published,
             "{PAGE} is out of date; `cargo xtask reproduce` rewrites it"
         );
     }

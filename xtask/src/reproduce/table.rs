@@ -125,7 +125,7 @@ impl Table {
             "{} columns are measured",
             ours.len()
         );
-        let mut ruling = Ruling::Shown;
+        let mut verdict = Ruling::Shown;
         for (column, value) in ours.iter().enumerate() {
             let rule = match row.accept.as_ref().or(self.accept.as_ref()) {
                 None => "=",
@@ -140,10 +140,10 @@ impl Table {
             match self.accepts(rule, *value, published, before)? {
                 None => {}
                 Some(false) => return Ok(Ruling::Fails),
-                Some(true) => ruling = Ruling::Agrees,
+                Some(true) => verdict = Ruling::Agrees,
             }
         }
-        Ok(ruling)
+        Ok(verdict)
     }
 
     /// Whether a figure satisfies a rule. `None` if the rule requires nothing.
@@ -164,19 +164,19 @@ impl Table {
         published: Option<f64>,
         before: Option<f64>,
     ) -> anyhow::Result<Option<bool>> {
-        let than = || published.with_context(|| format!("`{rule}` needs a published figure"));
+        let reference = || published.with_context(|| format!("`{rule}` needs a published figure"));
         let parse = |text: &str| text.parse::<f64>().with_context(|| format!("`{rule}`"));
         Ok(Some(match rule {
             "-" => return Ok(None),
-            "=" => self.number(ours) == self.number(than()?),
+            "=" => self.number(ours) == self.number(reference()?),
             "never" => ours.is_infinite(),
             "rises" => ours >= before.context("the first column has no predecessor")?,
             _ => {
                 if let Some(share) = rule.strip_suffix('%') {
-                    (ours - than()?).abs() <= than()? * parse(share)? / 100.0
+                    (ours - reference()?).abs() <= reference()? * parse(share)? / 100.0
                 } else if let Some(factor) = rule.strip_prefix('x') {
-                    let (factor, than) = (parse(factor)?, than()?);
-                    (than / factor..=than * factor).contains(&ours)
+                    let (factor, reference) = (parse(factor)?, reference()?);
+                    (reference / factor..=reference * factor).contains(&ours)
                 } else if let Some(bound) = rule.strip_prefix('>') {
                     ours > parse(bound)?
                 } else if let Some(bound) = rule.strip_prefix('<') {
@@ -195,7 +195,7 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn ruling(accept: &str, published: &str, ours: &[f64]) -> Ruling {
+    fn verdict_of(accept: &str, published: &str, ours: &[f64]) -> Ruling {
         let columns: Vec<_> = ours.iter().map(|_| "\"c\"").collect();
         let text = format!(
             "title = 't'\nsource = 's'\nnote = 'n'\ncolumns = [{}]\n\
@@ -208,41 +208,47 @@ mod tests {
 
     #[test]
     fn each_rule_accepts_exactly_its_range() {
-        let never = f64::INFINITY;
-        for (accept, published, agrees, fails) in [
+        let infinite = f64::INFINITY;
+        for (accept, published, accepted, rejected) in [
             ("'='", "[4]", 4.2, 5.0),
             ("'10%'", "[100]", 109.0, 111.0),
             ("'10%'", "[100]", 91.0, 89.0),
             ("'x2.5'", "[100]", 249.0, 251.0),
             ("'x2.5'", "[100]", 41.0, 39.0),
             ("'>50'", "['–']", 51.0, 50.0),
-            ("'>50'", "['–']", never, 1.0),
+            ("'>50'", "['–']", infinite, 1.0),
             ("'<4'", "['–']", 3.9, 4.0),
-            ("'<4'", "['–']", 3.9, never),
+            ("'<4'", "['–']", 3.9, infinite),
             ("'=0'", "['–']", 0.0, 1.0),
-            ("'never'", "['never']", never, 3.0),
+            ("'never'", "['never']", infinite, 3.0),
         ] {
             assert_eq!(
-                ruling(accept, published, &[agrees]),
+                verdict_of(accept, published, &[accepted]),
                 Ruling::Agrees,
-                "{accept} {agrees}"
+                "{accept} {accepted}"
             );
             assert_eq!(
-                ruling(accept, published, &[fails]),
+                verdict_of(accept, published, &[rejected]),
                 Ruling::Fails,
-                "{accept} {fails}"
+                "{accept} {rejected}"
             );
         }
-        assert_eq!(ruling("'-'", "[4]", &[5.0]), Ruling::Shown);
+        assert_eq!(verdict_of("'-'", "[4]", &[5.0]), Ruling::Shown);
     }
 
     #[test]
     fn one_column_that_fails_fails_the_row() {
         assert_eq!(
-            ruling("['-', 'rises']", "['–', '–']", &[2.0, 1.0]),
+            verdict_of("['-', 'rises']", "['–', '–']", &[2.0, 1.0]),
             Ruling::Fails
         );
-        assert_eq!(ruling("['=', '-']", "[2, 3]", &[2.0, 1.0]), Ruling::Agrees);
-        assert_eq!(ruling("['-', '=']", "[2, 3]", &[2.0, 1.0]), Ruling::Fails);
+        assert_eq!(
+            verdict_of("['=', '-']", "[2, 3]", &[2.0, 1.0]),
+            Ruling::Agrees
+        );
+        assert_eq!(
+            verdict_of("['-', '=']", "[2, 3]", &[2.0, 1.0]),
+            Ruling::Fails
+        );
     }
 }

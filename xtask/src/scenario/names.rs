@@ -13,11 +13,11 @@ use std::path::Path;
 /// A refusal that names the line with an unknown algorithm. Such a step would never run, and an
 /// expectation would pass unchecked.
 pub(super) fn resolved(file: &Path, script: &str, names: &[&str]) -> anyhow::Result<String> {
-    let lines = script.lines().enumerate().map(|(at, line)| {
+    let lines = script.lines().enumerate().map(|(index, line)| {
         let resolved = resolve(line, names);
-        resolved.map_err(|why| {
+        resolved.map_err(|error| {
             let (file, line) = (file.display(), line.trim());
-            refusal(format!("{file}:{}: `{line}`: {why}", at + 1))
+            refusal(format!("{file}:{}: `{line}`: {error}", index + 1))
         })
     });
     let lines: Vec<String> = lines.collect::<Result<_, _>>()?;
@@ -30,33 +30,33 @@ const OTHERS: &str = "a scenario for one of your own is played by a test that ca
 
 fn resolve(line: &str, names: &[&str]) -> Result<String, String> {
     let (step, comment) = line.split_at(line.find('#').unwrap_or(line.len()));
-    let named = |word| {
+    let resolve_name = |word| {
         known(word, names).ok_or_else(|| {
             let all = names.join(", ");
-            let more = match meant(word, names.iter().copied()) {
-                none if none.is_empty() => format!("; {OTHERS}"),
-                meant => meant,
+            let hint = match meant(word, names.iter().copied()) {
+                empty if empty.is_empty() => format!("; {OTHERS}"),
+                suggestion => suggestion,
             };
-            format!("`{word}` is not an algorithm; choose from {all}{more}")
+            format!("`{word}` is not an algorithm; choose from {all}{hint}")
         })
     };
     let words: Vec<&str> = step.split_whitespace().collect();
     let step = match words.as_slice() {
-        ["algorithm", given @ ..] => {
-            let given = given.iter().flat_map(|word| word.split(','));
-            let mut found = Vec::new();
-            for word in given.filter(|word| !word.is_empty()) {
-                let name = named(word)?;
-                if !found.contains(&name) {
-                    found.push(name);
+        ["algorithm", listed @ ..] => {
+            let listed = listed.iter().flat_map(|word| word.split(','));
+            let mut resolved = Vec::new();
+            for word in listed.filter(|word| !word.is_empty()) {
+                let name = resolve_name(word)?;
+                if !resolved.contains(&name) {
+                    resolved.push(name);
                 }
             }
-            if found.is_empty() {
+            if resolved.is_empty() {
                 return Err(format!("name one of {}, or several", names.join(", ")));
             }
-            format!("algorithm {}", found.join(" "))
+            format!("algorithm {}", resolved.join(" "))
         }
-        ["on", name, step @ ..] => format!("on {} {}", named(name)?, step.join(" ")),
+        ["on", name, step @ ..] => format!("on {} {}", resolve_name(name)?, step.join(" ")),
         _ => return Ok(line.to_owned()),
     };
     Ok(format!("{step} {comment}").trim_end().to_owned())

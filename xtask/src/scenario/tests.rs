@@ -6,8 +6,8 @@ fn every_scenario_of_the_tree_plays() {
     let all = find(&root()).expect("they are there");
     assert!(!all.is_empty());
     for scenario in all {
-        let played = scenario.play().expect("every line can be read");
-        if let Err(error) = played {
+        let result = scenario.play().expect("every line can be read");
+        if let Err(error) = result {
             panic!("{}: {error}", scenario.name);
         }
         assert!(!scenario.title().is_empty(), "{}", scenario.name);
@@ -37,18 +37,18 @@ fn a_name_may_be_cut_short_while_it_is_clear() {
 }
 
 /// Loads `text` as a user's file, once per algorithm.
-fn found(text: &str) -> anyhow::Result<Vec<Scenario>> {
+fn load_text(text: &str) -> anyhow::Result<Vec<Scenario>> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let file = directory.path().join("scenario.txt");
     fs::write(&file, text).expect("a temporary file");
-    let found = named_file(&[], &file.to_string_lossy());
+    let loaded = named_file(&[], &file.to_string_lossy());
 
-    Ok(found?.expect("it is a path"))
+    Ok(loaded?.expect("it is a path"))
 }
 
 /// Runs `text` as a user's file, on the algorithm that it is written for.
 fn play(text: &str) -> anyhow::Result<Result<Transcript, ScenarioError>> {
-    found(text)?[0].play()
+    load_text(text)?[0].play()
 }
 
 const ELECTED: &str = "# A leader\nalgorithm raft\nnodes 3\nelect a\nuntil converged\n";
@@ -69,7 +69,7 @@ fn a_file_plays_by_its_path_as_people_save_it() {
 
 #[test]
 fn unknown_name_is_rejected_with_its_line_and_the_known_names() {
-    for (line, known) in [
+    for (line, known_name) in [
         ("hold a->b AppendEntries", "Append"),
         ("expect no message AppendEntries from a", "Append"),
         ("nodes 3 prevote=off", "pre_vote"),
@@ -78,14 +78,17 @@ fn unknown_name_is_rejected_with_its_line_and_the_known_names() {
     ] {
         let text = ELECTED.replace("elect a", line);
         let error = play(&text).expect_err(line).to_string();
-        assert!(error.contains(":4: ") && error.contains(known), "{error}");
+        assert!(
+            error.contains(":4: ") && error.contains(known_name),
+            "{error}"
+        );
     }
 }
 
 #[test]
 fn misworded_step_is_rejected_with_an_example() {
     let register = "algorithm paxos\nnodes 3\n";
-    for (begins, line, example) in [
+    for (preamble, line, example) in [
         (register, "propose a X", "write `propose a k@1 X`"),
         (register, "expect chosen X", "write `expect chosen k@1 X`"),
         (register, "cut a b", "write `cut a-b`"),
@@ -101,10 +104,13 @@ fn misworded_step_is_rejected_with_an_example() {
             "`vote b T yes`",
         ),
     ] {
-        let text = format!("{begins}{line}\nuntil converged\n");
+        let text = format!("{preamble}{line}\nuntil converged\n");
         let error = play(&text).expect_err(line).to_string();
-        let whole = format!(":3: `{line}`: ");
-        assert!(error.contains(&whole) && error.contains(example), "{error}");
+        let prefix = format!(":3: `{line}`: ");
+        assert!(
+            error.contains(&prefix) && error.contains(example),
+            "{error}"
+        );
     }
     let text = ELECTED.replace("until", "read a k\nuntil");
     let error = play(&text).expect("it can be read").expect_err("a log");
@@ -115,19 +121,22 @@ fn misworded_step_is_rejected_with_an_example() {
 fn algorithms_are_known_as_people_write_them() {
     for line in ["on  raft expect leader b", "on Raft\texpect  leader b"] {
         let text = format!("{ELECTED}{line}\n");
-        let played = play(&text).expect("it can be read");
-        let error = played.expect_err("a leads");
+        let result = play(&text).expect("it can be read");
+        let error = result.expect_err("a leads");
         assert_eq!((error.line, &*error.text), (6, "expect leader b"));
     }
     let both = ELECTED.replace("raft", "Raft, Multi-Paxos raft # both");
-    let found = found(&both).expect("both are known");
-    let names: Vec<_> = found.iter().map(|one| one.stage.name).collect();
+    let loaded = load_text(&both).expect("both are known");
+    let names: Vec<_> = loaded
+        .iter()
+        .map(|candidate| candidate.stage.name)
+        .collect();
     assert_eq!(names, ["raft", "multipaxos"]);
-    for scenario in &found {
-        let played = scenario.play().expect("it can be read");
-        played.expect("it plays");
+    for scenario in &loaded {
+        let result = scenario.play().expect("it can be read");
+        result.expect("it plays");
     }
-    for (line, says) in [
+    for (line, expected) in [
         (
             "on rfat expect leader a",
             ":3: `on rfat expect leader a`: `rfat` is not an algorithm",
@@ -141,7 +150,7 @@ fn algorithms_are_known_as_people_write_them() {
     ] {
         let text = ELECTED.replace("nodes 3", line);
         let error = play(&text).expect_err(line).to_string();
-        assert!(error.contains(says), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 
@@ -190,10 +199,10 @@ fn nodes_that_do_not_exist_fail_the_step_that_names_them() {
 
 #[test]
 fn time_passes_alike_whole_and_in_parts() {
-    const BEGUN: &str = "nodes 3\ndelay all 10ms\ndisk all takes 2ms\nseed 7\npropose a X";
+    const PREAMBLE: &str = "nodes 3\ndelay all 10ms\ndisk all takes 2ms\nseed 7\npropose a X";
     let play = |parts: u32| {
         let mut session = scenario::Session::<raft::Raft, LogWords>::new(&raft::Options::set);
-        BEGUN
+        PREAMBLE
             .lines()
             .for_each(|line| session.play(line).expect(line));
         for _ in 0..parts {
@@ -203,12 +212,12 @@ fn time_passes_alike_whole_and_in_parts() {
         }
         session.finish().expect("it ends alive").to_string()
     };
-    let whole = play(1);
+    let complete = play(1);
     assert!(
-        whole.contains("> pass 1s") && whole.contains("granted: true"),
-        "{whole}"
+        complete.contains("> pass 1s") && complete.contains("granted: true"),
+        "{complete}"
     );
-    assert_eq!(play(1_000), whole);
+    assert_eq!(play(1_000), complete);
 }
 
 #[test]
@@ -222,23 +231,28 @@ fn a_cut_link_loses_and_a_paused_node_catches_up() {
 
 #[test]
 fn older_response_is_not_attributed_to_the_last_read() {
-    let begins = "algorithm raft\nnodes 3\nelect a\npropose a X\nuntil converged\nread a\n";
-    let answered = format!("{begins}until read X at a\n");
-    for (begins, more) in [
-        (&*answered, "read a"),
-        (&*answered, "crash a\nrestart a"),
+    let preamble = "algorithm raft\nnodes 3\nelect a\npropose a X\nuntil converged\nread a\n";
+    let after_read = format!("{preamble}until read X at a\n");
+    for (preamble, extra_steps) in [
+        (&*after_read, "read a"),
+        (&*after_read, "crash a\nrestart a"),
         // The first read completes while the second waits for another heartbeat.
-        (begins, "deliver a->b Heartbeat\nread a\ndeliver b->a Heard"),
+        (
+            preamble,
+            "deliver a->b Heartbeat\nread a\ndeliver b->a Heard",
+        ),
     ] {
-        let text = format!("{begins}{more}\nexpect read X at a");
-        let error = play(&text).expect("it can be read").expect_err(more);
-        let found = (error.text.as_str(), error.reason.as_str());
+        let text = format!("{preamble}{extra_steps}\nexpect read X at a");
+        let error = play(&text).expect("it can be read").expect_err(extra_steps);
+        let actual = (error.text.as_str(), error.reason.as_str());
         assert_eq!(
-            found,
+            actual,
             ("expect read X at a", "it was told nothing"),
-            "{more}"
+            "{extra_steps}"
         );
     }
-    let again = format!("{answered}read a\nuntil converged\nexpect read X at a");
-    play(&again).expect("it can be read").expect("it plays");
+    let second_read = format!("{after_read}read a\nuntil converged\nexpect read X at a");
+    play(&second_read)
+        .expect("it can be read")
+        .expect("it plays");
 }

@@ -7,24 +7,24 @@ pub(super) fn told(script: &str, algorithm: &str, transcript: &str) -> String {
     let script: Vec<_> = script.map(|line| commented(line, algorithm)).collect();
     let mut rest = &script[..];
     let mut text = String::new();
-    for happened in transcript.lines() {
-        text.push_str(happened);
-        let word = |step: &str| step.split_whitespace().next().map(str::to_owned);
-        let step = happened.strip_prefix("> ").and_then(word);
+    for event_line in transcript.lines() {
+        text.push_str(event_line);
+        let first_word = |step: &str| step.split_whitespace().next().map(str::to_owned);
+        let step = event_line.strip_prefix("> ").and_then(first_word);
         // Match on the first word only: the transcript rewords some steps and omits others, such as
         // `algorithm`.
-        let is_it = |(written, _): &(&str, _)| step.is_some() && word(written) == step;
-        if let Some(at) = rest.iter().position(is_it) {
-            let notes: Vec<_> = rest[..at].iter().map(|(_, comment)| *comment).collect();
+        let is_match = |(written, _): &(&str, _)| step.is_some() && first_word(written) == step;
+        if let Some(index) = rest.iter().position(is_match) {
+            let notes: Vec<_> = rest[..index].iter().map(|(_, comment)| *comment).collect();
             let notes = notes.into_iter().filter(|comment| !comment.is_empty());
             let notes: String = notes.map(|comment| format!("# {comment}\n")).collect();
             if !notes.is_empty() {
-                text.insert_str(text.len() - happened.len(), &format!("\n{notes}"));
+                text.insert_str(text.len() - event_line.len(), &format!("\n{notes}"));
             }
-            if !rest[at].1.is_empty() {
-                text.push_str(&format!("  # {}", rest[at].1));
+            if !rest[index].1.is_empty() {
+                text.push_str(&format!("  # {}", rest[index].1));
             }
-            rest = &rest[at + 1..];
+            rest = &rest[index + 1..];
         }
         text.push('\n');
     }
@@ -35,9 +35,9 @@ pub(super) fn told(script: &str, algorithm: &str, transcript: &str) -> String {
 fn commented<'a>(line: &'a str, algorithm: &str) -> (&'a str, &'a str) {
     let (step, comment) = line.split_once('#').unwrap_or((line, ""));
     let (step, comment) = (step.trim(), comment.trim());
-    let of = step.strip_prefix("on ").map(|rest| rest.split_once(' '));
-    match of {
-        Some(Some((of, step))) if of == algorithm => (step, comment),
+    let condition = step.strip_prefix("on ").map(|rest| rest.split_once(' '));
+    match condition {
+        Some(Some((condition, step))) if condition == algorithm => (step, comment),
         Some(_) => ("", ""),
         None => (step, comment),
     }

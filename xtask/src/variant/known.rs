@@ -30,7 +30,9 @@ fn reset_conflicting(options: &Options, to: &mut dyn Any) {
             (to.phase1, to.phase2, to.learners) = (None, None, 0);
         }
     } else if let Some(to) = to.downcast_mut::<raft::Options>()
-        && options.get("check_quorum").is_some_and(|on| on == "off")
+        && options
+            .get("check_quorum")
+            .is_some_and(|value| value == "off")
     {
         // A lease requires the quorum check.
         to.lease_percent = None;

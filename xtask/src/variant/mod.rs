@@ -67,7 +67,7 @@ pub(crate) fn parse(
         let chosen = algorithms::chosen(list, names)?;
         return Ok(chosen.into_iter().map(Variant::from).collect());
     }
-    let invalid = |why: String| refusal(format!("invalid --algorithm '{list}': {why}"));
+    let invalid = |reason: String| refusal(format!("invalid --algorithm '{list}': {reason}"));
     let mut variants = Vec::new();
     for word in list.split(',').map(str::trim) {
         let variant = parse_one(word, names, defaults).map_err(invalid)?;
@@ -79,27 +79,27 @@ pub(crate) fn parse(
     Ok(variants)
 }
 
-fn parse_one(word: &str, names: &[&'static str], defaults: Defaults) -> Result<Variant, String> {
-    let (name, given) = word.split_once(':').unwrap_or((word, ""));
+fn parse_one(spec: &str, names: &[&'static str], defaults: Defaults) -> Result<Variant, String> {
+    let (name, option_list) = spec.split_once(':').unwrap_or((spec, ""));
     if name.contains('=') {
         return Err(format!(
-            "`{word}` names no algorithm; write options as in raft:reads=lease+pre_vote=off"
+            "`{spec}` names no algorithm; write options as in raft:reads=lease+pre_vote=off"
         ));
     }
     let Some(algorithm) = algorithms::known(name.trim(), names) else {
-        let meant = algorithms::meant(name, names.iter().copied());
+        let suggestion = algorithms::meant(name, names.iter().copied());
         return Err(format!(
-            "`{name}` is not one of {}{meant}",
+            "`{name}` is not one of {}{suggestion}",
             names.join(", ")
         ));
     };
     let mut options = Options::new();
-    for pair in given.split_terminator('+') {
+    for pair in option_list.split_terminator('+') {
         // `thrifty` means `thrifty=on`, and `wait-die` means `wait_die`.
         let (option, value) = pair.split_once('=').unwrap_or((pair, "on"));
         let [option, value] = [option, value].map(|s| s.trim().to_lowercase().replace('-', "_"));
         if options.insert(option.clone(), value).is_some() {
-            return Err(format!("`{word}` sets {option} twice"));
+            return Err(format!("`{spec}` sets {option} twice"));
         }
     }
     let of_clients = clients::split_off(algorithm, &mut options, defaults)?;
@@ -127,10 +127,10 @@ mod tests {
         Ok(variants.iter().map(Variant::to_string).collect())
     }
 
-    fn applied<A: Runnable>(word: &str) -> A::Options {
-        let variants = parse(word, NAMES, Defaults::Keep).expect(word);
+    fn applied<A: Runnable>(spec: &str) -> A::Options {
+        let variants = parse(spec, NAMES, Defaults::Keep).expect(spec);
         let mut options = A::Options::default();
-        apply::<A>(&variants[0].options, &mut options).expect(word);
+        apply::<A>(&variants[0].options, &mut options).expect(spec);
         options
     }
 

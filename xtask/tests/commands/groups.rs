@@ -23,9 +23,9 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
         directory.text()
     );
     let output = with_costs(|| xtask(&line.split_whitespace().collect::<Vec<_>>()));
-    let said = text(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("7 groups: node 1 leads "), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(stderr.contains("7 groups: node 1 leads "), "{stderr}");
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let runs = json["runs"].as_array().expect("a list");
     let run = &runs[0];
@@ -115,8 +115,8 @@ fn shards_are_simulated_for_two_phase_commit_alone() {
     let sim = |line: &str| xtask(&line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");
     let run = run_over_four_shards(&output);
-    let judged = &run["checks"]["strict_serializability"];
-    assert!(judged.as_u64() > Some(0), "{run}");
+    let verdict = &run["checks"]["strict_serializability"];
+    assert!(verdict.as_u64() > Some(0), "{run}");
 
     let rejected = sim("sim --shards 4");
     assert_eq!(rejected.status.code(), Some(2));

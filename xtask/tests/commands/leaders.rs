@@ -11,8 +11,8 @@ fn runs(line: &str) -> Vec<Value> {
         directory.text()
     );
     let output = xtask(&line.split_whitespace().collect::<Vec<_>>());
-    let said = text(&output.stderr);
-    assert!(output.status.success(), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let runs = json["runs"].as_array().expect("a list").iter();
     let algorithms = runs.filter(|run| run["nodes"] != 1).cloned();
@@ -26,16 +26,16 @@ fn node_1_leads_in_every_run() {
     let line = "--algorithm raft,multipaxos --repeat 2 --fault kill:leader@200ms \
                 --election-timeout 1s";
     let runs = runs(line);
-    let struck: Vec<_> = runs.iter().map(|run| &run["faults"][0]["node"]).collect();
-    assert_eq!(struck, [1; 4]);
+    let targets: Vec<_> = runs.iter().map(|run| &run["faults"][0]["node"]).collect();
+    assert_eq!(targets, [1; 4]);
 }
 
 #[test]
 fn elections_are_counted_in_every_group_and_shards_say_that_theirs_are_not() {
-    let said = |line| {
+    let has_warning = |line| {
         let reasons = runs(line)[0]["verdict"]["reasons"].to_string();
         reasons.contains("elections: not counted")
     };
-    assert!(!said("--algorithm raft --groups 3"));
-    assert!(said("--algorithm twophase --shards 2"));
+    assert!(!has_warning("--algorithm raft --groups 3"));
+    assert!(has_warning("--algorithm twophase --shards 2"));
 }

@@ -38,9 +38,9 @@ fn reads_find_their_keys() {
     fs::create_dir_all(directory.text()).expect("the directory is ours");
     let history = format!("{}/history.edn", directory.text());
     let output = cluster(&format!("{line} --history {history}"), &directory);
-    let said = text(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("300 keys written"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(stderr.contains("300 keys written"), "{stderr}");
     let run = run_of(&output);
     assert!(run["reads_us"].is_object() && run["writes_us"].is_null());
     assert_eq!(run["check"]["ok"], true, "{run}");
@@ -54,26 +54,29 @@ fn reads_find_their_keys() {
     assert_eq!(history.matches(":f :write").count(), 2 * 300);
 }
 
-/// No response can arrive in time. Regression test: only the JSON said why the command had failed.
+/// No response can arrive in time. Regression test: only the JSON gave the reason for the failure.
 #[test]
 fn a_run_that_fails_the_command_is_named_beside_its_json() {
     let directory = TestDir::new();
     let line = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
     let output = cluster(line, &directory);
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("problem: raft: nothing was done"), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(
+        stderr.contains("problem: raft: nothing was done"),
+        "{stderr}"
+    );
 }
 
 #[test]
 fn an_operation_that_is_rejected_every_time_ends_the_run_with_the_nodes_reason() {
     let directory = TestDir::new();
     let output = cluster("--payload 2MiB --duration 1s", &directory);
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(
-        said.contains("values of 2097152 bytes are rejected"),
-        "{said}"
+        stderr.contains("values of 2097152 bytes are rejected"),
+        "{stderr}"
     );
     // Without a run in the report `compare` would not miss it.
     let run = run_of(&output);
@@ -100,8 +103,8 @@ fn disk_fault_that_never_took_effect_shows_nothing() {
     }
 }
 
-/// Its clients only read. The node was killed, and the run counted as one in which a write was torn. An election would have it
-/// write.
+/// The clients only read, so only an election would make the node write. Regression test: the node
+/// was killed, and the run was reported as having a torn write.
 #[test]
 fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
     let directory = TestDir::new();
@@ -130,15 +133,15 @@ fn a_page_stays_whole_when_its_disk_is_full() {
     let mut report = std::process::Command::new("sh");
     report.args(["-c", limited, env!("CARGO_BIN_EXE_xtask"), directory.text()]);
     let output = report.output().expect("there is a shell");
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("cannot write"), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("cannot write"), "{stderr}");
     assert!(page() == before, "the page has changed");
-    let left = fs::read_dir(directory.path()).expect("it is ours").count();
-    assert_eq!(left, 2, "half a file is left");
+    let leftovers = fs::read_dir(directory.path()).expect("it is ours").count();
+    assert_eq!(leftovers, 2, "half a file is left");
 }
 
-/// As in `compare <(ssh ci cat report.json) after`.
+/// For example, `compare <(ssh ci cat report.json) after`.
 #[test]
 fn a_report_is_read_from_a_pipe_too() {
     let directory = TestDir::new();
@@ -149,11 +152,11 @@ fn a_report_is_read_from_a_pipe_too() {
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &piped, env!("CARGO_BIN_EXE_xtask"), directory.text()]);
         let output = shell.output().expect("there is a shell");
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(0), "{command}: {said}");
-        assert!(text(&output.stdout).contains("raft"), "{command}: {said}");
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{command}: {stderr}");
+        assert!(text(&output.stdout).contains("raft"), "{command}: {stderr}");
         let is_report = command.starts_with("report");
-        assert_eq!(said.contains("--into DIR"), is_report, "{said}");
+        assert_eq!(stderr.contains("--into DIR"), is_report, "{stderr}");
     }
 }
 
@@ -168,20 +171,24 @@ fn reports_with_nothing_in_common_do_not_pass() {
         }
         let path = directory.path().join(name);
         fs::create_dir_all(&path).expect("the test directory is writable");
-        // As PowerShell writes a redirected file: UTF-16 with a byte-order mark and carriage returns.
+        // PowerShell writes a redirected file as UTF-16 with a byte-order mark and carriage
+        // returns.
         let text = format!("\u{feff}{report:#}").replace('\n', "\r\n");
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         fs::write(path.join("report.json"), bytes).expect("there is room");
         path.to_str().expect("the path is text").to_owned()
     };
     let (first, second) = (write("a", 64), write("b", 128));
-    for more in [&[][..], &["--fail-above", "5"]] {
-        let output = xtask(&[&["compare", first.as_str(), second.as_str()], more].concat());
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains("nothing was compared"), "{said}");
-        assert!(said.contains("64 B") && said.contains("128 B"), "{said}");
-        assert!(said.contains("report A B --into DIR"), "{said}");
+    for extra_args in [&[][..], &["--fail-above", "5"]] {
+        let output = xtask(&[&["compare", first.as_str(), second.as_str()], extra_args].concat());
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{stderr}");
+        assert!(stderr.contains("nothing was compared"), "{stderr}");
+        assert!(
+            stderr.contains("64 B") && stderr.contains("128 B"),
+            "{stderr}"
+        );
+        assert!(stderr.contains("report A B --into DIR"), "{stderr}");
         assert!(
             output.stdout.starts_with(b"not compared: "),
             "no empty table"
@@ -203,18 +210,18 @@ fn several_reports_are_joined_into_a_new_one() {
     write("other", &sample.replace("\"cores\": 2", "\"cores\": 8"));
     let paths = ["a", "b", "other", "all"].map(path);
     let [a, b, other, all] = paths.each_ref().map(String::as_str);
-    for (words, why) in [
+    for (args, reason) in [
         (&["report", a, b][..], "--into"),
         (&["report", a, b, "--into", b][..], "would replace"),
         (&["report", a, other, "--into", all][..], "cores 2 and 8"),
     ] {
-        let output = xtask(words);
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains(why), "{said}");
+        let output = xtask(args);
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{stderr}");
+        assert!(stderr.contains(reason), "{stderr}");
     }
-    let payloads = |more: &[&str]| -> Vec<Value> {
-        let output = xtask(&[&["report", a, b, "--into", all][..], more].concat());
+    let payloads = |extra_args: &[&str]| -> Vec<Value> {
+        let output = xtask(&[&["report", a, b, "--into", all][..], extra_args].concat());
         assert!(output.status.success(), "{}", text(&output.stderr));
         let joined = fs::read(path("all/report.json")).expect("it was written");
         let joined: Value = serde_json::from_slice(&joined).expect("it is JSON");
@@ -225,7 +232,7 @@ fn several_reports_are_joined_into_a_new_one() {
     assert_eq!(payloads(&["--mixed", other]).len(), 6);
 }
 
-/// It would have only our own nodes.
+/// Without etcd, the report would contain only our own nodes.
 #[test]
 fn a_report_beside_etcd_is_rejected_where_etcd_is_missing() {
     let directory = TestDir::new();
@@ -237,19 +244,19 @@ fn a_report_beside_etcd_is_rejected_where_etcd_is_missing() {
         .arg(&out)
         .env("PATH", directory.path());
     let output = peers.output().expect("it can be run");
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("install `protoc` and `etcd`"), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("install `protoc` and `etcd`"), "{stderr}");
     assert!(!out.exists());
 }
 
-/// So that a script which keeps only the end of the output still learns whether the comparison failed.
+/// A script that discards part of the output must still learn whether the comparison failed.
 #[test]
 fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
-    for words in [
+    for args in [
         &["compare", directory.text(), directory.text()][..],
         &["report", directory.text()],
         &["report", "--table"],
@@ -258,15 +265,15 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
-        let command = command.args(words);
+        let command = command.args(args);
         let errors = writer.try_clone().expect("a free number");
         let output = command.stdout(writer).output().expect("it can be run");
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(0), "{words:?}: {said}");
-        assert!(!said.contains("panicked"), "{words:?}: {said}");
-        // As `2>&1 | head`.
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{args:?}: {stderr}");
+        assert!(!stderr.contains("panicked"), "{args:?}: {stderr}");
+        // Simulate `2>&1 | head`.
         let status = command.stderr(errors).status().expect("it can be run");
-        assert_eq!(status.code(), Some(0), "{words:?}");
+        assert_eq!(status.code(), Some(0), "{args:?}");
     }
 }
 
@@ -283,29 +290,35 @@ fn settings_that_differ_between_two_reports_are_named() {
     };
     let command = report["command"].as_str().expect("a text").to_owned();
     let first = write("a", &report);
-    let again = format!("{command} --out elsewhere");
-    report["command"] = again.into();
+    let rerun = format!("{command} --out elsewhere");
+    report["command"] = rerun.into();
     let second = write("b", &report);
     report["command"] = format!("{command} --commit-delay 2ms").into();
     report["environment"]["kernel"] = "7.0".into();
     let third = write("c", &report);
-    let said = |other: &str| {
+    let compare_with = |other: &str| {
         let output = xtask(&["compare", &first, other]);
         text(&output.stderr).to_owned()
     };
-    assert_eq!(said(&second), "");
-    let said = said(&third);
+    assert_eq!(compare_with(&second), "");
+    let message = compare_with(&third);
     assert!(
-        said.contains("the commands differ in --commit-delay:"),
-        "{said}"
+        message.contains("the commands differ in --commit-delay:"),
+        "{message}"
     );
-    assert!(said.contains("environments differ: kernel "), "{said}");
-    assert!(!said.contains("unknown"), "{said}");
+    assert!(
+        message.contains("environments differ: kernel "),
+        "{message}"
+    );
+    assert!(!message.contains("unknown"), "{message}");
     report["environment"]["cpu"] = "unknown".into();
     let unknown = write("d", &report);
     let output = xtask(&["compare", &unknown, &unknown]);
-    let said = text(&output.stderr);
-    assert!(said.ends_with("perhaps different: processor\n"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(
+        stderr.ends_with("perhaps different: processor\n"),
+        "{stderr}"
+    );
 }
 
 /// The source tree may be at another commit when a measurement ends, and a copy of the program may be older than the tree.
@@ -355,11 +368,12 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     super::eventually("nodes start", || directory.path().join(&nodes).exists());
     fs::write(&commit, "later").expect("the test directory is writable");
     assert!(running.wait().expect("it exits").success());
-    let found = environment("new");
-    assert_eq!(found["git"], "measured", "{found}");
-    assert_ne!(found["rustc"], "rustc 0.0.0", "{found}");
+    let recorded = environment("new");
+    assert_eq!(recorded["git"], "measured", "{recorded}");
+    assert_ne!(recorded["rustc"], "rustc 0.0.0", "{recorded}");
 
-    // Not by `fs::copy`: a process that another test starts meanwhile would keep the file open for writing.
+    // Avoid `fs::copy`: a process that another test starts meanwhile would keep the file open for
+    // writing.
     let copied = Command::new("cp").arg(program).arg(&copy).status();
     assert!(copied.expect("there is cp").success());
     let mut old = command(&copy, "old");
@@ -377,12 +391,12 @@ fn a_report_that_will_be_replaced_is_named_while_it_can_be_kept() {
     fs::write(&report, sample).expect("there is room");
     // No host is reached, so nothing is measured.
     let output = cluster("--hosts 127.0.0.1,127.0.0.1 --ssh false", &directory);
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    let (warned, began) = (said.find("is replaced when"), said.find("\nseed "));
-    assert!(warned.is_some() && warned < began, "{said}");
-    let kept = fs::read_to_string(&report).expect("it is there");
-    assert_eq!(kept, sample);
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    let (warned, run_start) = (stderr.find("is replaced when"), stderr.find("\nseed "));
+    assert!(warned.is_some() && warned < run_start, "{stderr}");
+    let contents = fs::read_to_string(&report).expect("it is there");
+    assert_eq!(contents, sample);
 }
 
 /// The first signal may come while the command makes certificates, before it waits for anything.
@@ -430,15 +444,19 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
     super::eventually("a run has ended", || unfinished.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
     let output = running.wait_with_output().expect("it exits");
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(130), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(130), "{stderr}");
     let earlier = fs::read_to_string(&report).expect("it is there");
     assert_eq!(earlier, "an earlier one");
 
-    let (_, advice) = said.split_once("kept: cargo xtask ").expect(said);
-    let shown = xtask(&advice.split_whitespace().collect::<Vec<_>>());
-    assert!(shown.status.success(), "{}", text(&shown.stderr));
-    assert!(text(&shown.stdout).contains("│ raft "));
+    let (_, advice) = stderr.split_once("kept: cargo xtask ").expect(stderr);
+    let advised_output = xtask(&advice.split_whitespace().collect::<Vec<_>>());
+    assert!(
+        advised_output.status.success(),
+        "{}",
+        text(&advised_output.stderr)
+    );
+    assert!(text(&advised_output.stdout).contains("│ raft "));
 
     assert!(cluster(short, &directory).status.success());
     assert!(!unfinished.exists(), "it is not of this report");
@@ -449,7 +467,7 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
 #[test]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
     let directory = TestDir::new();
-    let [hosts, far] = ["hosts", "far"].map(|name| directory.path().join(name));
+    let [hosts, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
     // Node 3 is partitioned from the others. They may query it before it knows them, and get the
     // response only once it does.
     let script = r#"case "$2" in *node-3.pid*)
@@ -458,12 +476,12 @@ fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
 esac
 exec sh -c "$2""#;
     let ssh = directory.ssh(script);
-    let place = format!(
+    let hosts_line = format!(
         "127.0.0.1 folder={} program={}\n",
-        far.display(),
+        remote_dir.display(),
         directory.program()
     );
-    fs::write(&hosts, place).expect("the test directory is writable");
+    fs::write(&hosts, hosts_line).expect("the test directory is writable");
     let line = format!(
         "--clients 1 --keys 10 --duration 300ms --hosts {} --ssh {}",
         hosts.display(),
@@ -474,11 +492,11 @@ exec sh -c "$2""#;
     let run = run_of(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     let reasons = run["verdict"]["reasons"].to_string();
-    let named = "node 3 at 127.0.0.1 is not connected to node 1 at 127.0.0.1 and node 2";
-    assert!(reasons.contains(named), "{reasons}");
+    let expected = "node 3 at 127.0.0.1 is not connected to node 1 at 127.0.0.1 and node 2";
+    assert!(reasons.contains(expected), "{reasons}");
 }
 
-/// Their figures would be taken for those of a disk.
+/// Figures from a memory file system would be mistaken for those of a disk.
 #[test]
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let directory = TestDir::new();
@@ -488,8 +506,8 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     );
     let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
     let is_memory = mounts.contains(" /dev/shm tmpfs ");
-    let place = format!("127.0.0.1 folder=/dev/shm program={}", directory.program());
-    fs::write(&hosts, place).expect("the test directory is writable");
+    let hosts_line = format!("127.0.0.1 folder=/dev/shm program={}", directory.program());
+    fs::write(&hosts, hosts_line).expect("the test directory is writable");
     let line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
         hosts.display(),
@@ -508,13 +526,13 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
 fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
     let directory = TestDir::new();
     let ssh = directory.ssh("exec sh -c \"$2\"");
-    let (hosts, far) = (directory.path().join("hosts"), directory.path().join("far"));
-    let place = format!(
+    let (hosts, remote_dir) = (directory.path().join("hosts"), directory.path().join("far"));
+    let hosts_line = format!(
         "\u{feff}# mine\r\n127.0.0.1\u{a0}folder=“{}” program={}  \r\n",
-        far.display(),
+        remote_dir.display(),
         directory.program()
     );
-    fs::write(&hosts, place).expect("the test directory is writable");
+    fs::write(&hosts, hosts_line).expect("the test directory is writable");
     let line = format!(
         "--nodes 7 --clients 1 --duration 600 --hosts {} --ssh {}",
         hosts.display(),
@@ -531,11 +549,11 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
         .spawn()
         .expect("it can be run");
     let started = || {
-        let clusters = fs::read_dir(&far).into_iter().flatten().flatten();
+        let clusters = fs::read_dir(&remote_dir).into_iter().flatten().flatten();
         let inner = clusters.flat_map(|base| fs::read_dir(base.path()).into_iter().flatten());
         let files = inner
             .flatten()
-            .flat_map(|one| fs::read_dir(one.path()).into_iter().flatten());
+            .flat_map(|entry| fs::read_dir(entry.path()).into_iter().flatten());
         let pids = files
             .flatten()
             .filter(|file| file.path().extension().is_some_and(|e| e == "pid"));
@@ -544,7 +562,7 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
     super::eventually("seven nodes start", started);
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
     assert_eq!(running.wait().expect("it exits").code(), Some(130));
-    let left: Vec<_> = fs::read_dir(&far).expect("it was made").collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
     assert!(nodes_of(running.id()).is_empty());
 }

@@ -73,9 +73,13 @@ printf 'Welcome\nLast login: never'
 [ "$1 $(uname)" = "b Linux" ] && SHELL=/bin/sh exec script -qec "$2" /dev/null
 exec sh -c "$2""#,
     );
-    let (far, hosts) = (directory.path().join("far"), directory.path().join("hosts"));
-    let place = format!("folder={} program={}", far.display(), directory.program());
-    let lines = format!("127.0.0.1 ssh=a {place}\n127.0.0.1 ssh=b {place}\n");
+    let (remote_dir, hosts) = (directory.path().join("far"), directory.path().join("hosts"));
+    let host_options = format!(
+        "folder={} program={}",
+        remote_dir.display(),
+        directory.program()
+    );
+    let lines = format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n");
     fs::write(&hosts, lines).expect("the test directory is writable");
     let flags = format!(
         "--algorithm raft --clients 4 --clients-at 1,2 --duration 500ms --hosts {} --ssh {}",
@@ -94,7 +98,7 @@ exec sh -c "$2""#,
         machines.len() == 2 && machines[0] != machines[1],
         "{commands}"
     );
-    assert_eq!(fs::read_dir(&far).expect("it was made").count(), 0);
+    assert_eq!(fs::read_dir(&remote_dir).expect("it was made").count(), 0);
 }
 
 #[test]
@@ -145,13 +149,14 @@ fn assert_readmitted(flags: &str) {
         );
         xtask(&line.split_whitespace().collect::<Vec<_>>())
     };
-    // A fault waits for the one before. On a busy machine a short run ends before the last one.
+    // Each fault waits for the previous fault. On a busy machine a short run ends before the last
+    // fault.
     let mut output = cluster(2);
     for seconds in [10, 40] {
-        let said = text(&output.stderr);
+        let stderr = text(&output.stderr);
         if ["never injected", "nothing was done"]
             .iter()
-            .any(|it| said.contains(it))
+            .any(|phrase| stderr.contains(phrase))
         {
             output = cluster(seconds);
         }

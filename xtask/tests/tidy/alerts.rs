@@ -5,7 +5,8 @@ use crate::sources::root;
 use serde_json::Value;
 use std::fs;
 
-/// Metrics that a node has once. It has all others for each of its groups, with a label `group` where there are several.
+/// Per-node metrics. All other metrics are per group, with a `group` label if the node has several
+/// groups.
 const OF_THE_NODE: [&str; 8] = [
     "call_duration_seconds",
     "certificate_expiry_timestamp_seconds",
@@ -32,15 +33,15 @@ fn is_of_groups(expression: &str) -> bool {
 #[test]
 fn alerts_of_a_group_name_it() {
     let alerts = read("docs/operating/alerts.yml");
-    let mut named = 0;
+    let mut checked = 0;
     for alert in alerts.split("- alert: ").skip(1) {
         let (expression, rest) = alert.split_once("labels:").expect("it has labels");
         if is_of_groups(expression) {
             assert!(rest.contains("$labels.group"), "{alert}");
-            named += 1;
+            checked += 1;
         }
     }
-    assert!(named > 5, "{named}");
+    assert!(checked > 5, "{checked}");
 }
 
 /// Prometheus has no target for a pod that waits for a machine, and would count the others alone.
@@ -74,11 +75,11 @@ fn the_dashboard_adds_up_the_groups_of_a_node() {
             // The value is negative after expiry, which must still be visible.
             let is_remaining = expression.ends_with("- time()");
             let defaults = &panel["fieldConfig"]["defaults"];
-            let begins = match is_remaining {
+            let axis_min = match is_remaining {
                 true => &defaults["custom"]["axisSoftMin"],
                 false => &defaults["min"],
             };
-            assert_eq!(begins.as_i64(), Some(0), "{}", panel["title"]);
+            assert_eq!(axis_min.as_i64(), Some(0), "{}", panel["title"]);
             expressions += 1;
         }
     }
@@ -93,7 +94,7 @@ fn every_alert_reads_known_metrics_and_has_instructions() {
     let (_, metrics) = metrics.split_once("\n## Names\n").expect("a section");
     let (metrics, _) = metrics.split_once("\n## ").expect("another one");
     for rest in alerts.split("consensus_").skip(1) {
-        let end = rest.find(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
+        let end = rest.find(|character: char| !character.is_ascii_lowercase() && character != '_');
         let name = &rest[..end.unwrap_or(rest.len())];
         let is_known = [format!("`{name}`"), format!("`{name}{{")];
         assert!(is_known.iter().any(|name| metrics.contains(name)), "{name}");

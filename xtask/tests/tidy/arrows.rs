@@ -68,7 +68,7 @@ fn packages() -> Vec<String> {
 }
 
 /// The packages of this workspace in the given tables of a manifest.
-fn named(member: &str, tables: &[&str]) -> BTreeSet<String> {
+fn workspace_dependencies(member: &str, tables: &[&str]) -> BTreeSet<String> {
     let manifest = manifest(member);
     let tables = tables.iter().filter_map(|table| manifest.get(*table));
     let names = tables
@@ -84,11 +84,11 @@ fn named(member: &str, tables: &[&str]) -> BTreeSet<String> {
 #[test]
 fn dependencies_point_up_the_list_of_members() {
     let (members, packages) = (members(), packages());
-    for (place, member) in members.iter().enumerate() {
-        for dependency in named(member, &["dependencies", "build-dependencies"]) {
-            let above = packages.iter().position(|name| *name == dependency);
+    for (index, member) in members.iter().enumerate() {
+        for dependency in workspace_dependencies(member, &["dependencies", "build-dependencies"]) {
+            let dependency_index = packages.iter().position(|name| *name == dependency);
             assert!(
-                above.is_some_and(|above| above < place),
+                dependency_index.is_some_and(|dependency_index| dependency_index < index),
                 "{member} depends on {dependency}, which comes after it"
             );
         }
@@ -98,20 +98,24 @@ fn dependencies_point_up_the_list_of_members() {
 #[test]
 fn a_protocol_knows_the_core_and_no_other_protocol() {
     for protocol in protocols() {
-        let mut known = named(
+        let mut dependencies = workspace_dependencies(
             &protocol,
             &["dependencies", "build-dependencies", "dev-dependencies"],
         );
         // Examples and tests on real nodes need the transport; the crate itself must not.
-        if !named(&protocol, &["dependencies", "build-dependencies"]).contains("net-quic") {
-            known.remove("net-quic");
+        if !workspace_dependencies(&protocol, &["dependencies", "build-dependencies"])
+            .contains("net-quic")
+        {
+            dependencies.remove("net-quic");
         }
         // Transactions over replicated shards need a group below them. The crate itself must not.
-        if protocol == "twophase" && !named(&protocol, &["dependencies"]).contains("raft") {
-            known.remove("raft");
+        if protocol == "twophase"
+            && !workspace_dependencies(&protocol, &["dependencies"]).contains("raft")
+        {
+            dependencies.remove("raft");
         }
         assert_eq!(
-            known,
+            dependencies,
             BTreeSet::from(["consensus-core".to_owned()]),
             "of {protocol}"
         );
@@ -121,36 +125,44 @@ fn a_protocol_knows_the_core_and_no_other_protocol() {
 #[test]
 fn the_transport_knows_the_core_alone() {
     assert_eq!(
-        named("net-quic", &["dependencies"]),
+        workspace_dependencies("net-quic", &["dependencies"]),
         BTreeSet::from(["consensus-core".to_owned()])
     );
-    assert!(named("consensus-core", &["dependencies", "dev-dependencies"]).is_empty());
+    assert!(
+        workspace_dependencies("consensus-core", &["dependencies", "dev-dependencies"]).is_empty()
+    );
 }
 
 #[test]
 fn the_server_contains_no_benchmark_simulator_or_attack() {
-    let below = tree("consensus-node", "{p} {f}");
-    for line in below.lines() {
+    let dependencies = tree("consensus-node", "{p} {f}");
+    for line in dependencies.lines() {
         let (name, features) = (line.split(' ').next(), line.rsplit(' ').next());
         assert!(!matches!(name, Some("bench" | "plotters")), "{line}");
         let mut features = features.unwrap_or_default().split(',');
         let forbidden = ["sim", "model", "check", "faults", "hostile"];
         assert!(!features.any(|name| forbidden.contains(&name)), "{line}");
     }
-    assert!(below.contains(" monitor\n"), "features are listed: {below}");
+    assert!(
+        dependencies.contains(" monitor\n"),
+        "features are listed: {dependencies}"
+    );
 }
 
 #[test]
 fn protocol_reaches_no_clock_socket_thread_or_random_source() {
     for protocol in protocols() {
-        let below = below(&protocol);
+        let dependencies = below(&protocol);
         for forbidden in NEVER_BELOW_A_PROTOCOL {
-            assert!(!below.contains(forbidden), "{protocol} reaches {forbidden}");
+            assert!(
+                !dependencies.contains(forbidden),
+                "{protocol} reaches {forbidden}"
+            );
         }
         assert!(
-            below.len() <= BELOW_A_PROTOCOL,
-            "{protocol} is built from {} crates: {below:?}",
-            below.len()
+            dependencies.len() <= BELOW_A_PROTOCOL,
+            "{protocol} is built from {} crates: {dependencies:?}",
+            dependencies.len()
         );
     }
 }
@@ -190,8 +202,8 @@ fn measured_nodes_call_no_unoptimised_code() {
     let manifest: toml::Table = text.parse().expect("it is TOML");
     let profile = &manifest["profile"]["xtask"];
     assert_eq!(profile.get("opt-level"), None, "the default is 3");
-    let below = &below("bench") & &BTreeSet::from_iter(packages());
-    assert!(below.contains("consensus-node-core"));
+    let dependencies = &below("bench") & &BTreeSet::from_iter(packages());
+    assert!(dependencies.contains("consensus-node-core"));
     let hot = [
         "*",
         "bench",
@@ -204,7 +216,7 @@ fn measured_nodes_call_no_unoptimised_code() {
         "tokio",
     ];
     for (name, table) in profile["package"].as_table().expect("a table") {
-        let is_hot = below.contains(name) || hot.contains(&name.as_str());
+        let is_hot = dependencies.contains(name) || hot.contains(&name.as_str());
         let level = table["opt-level"].as_integer();
         let is_allowed = matches!(level, Some(2 | 3)) || (level == Some(0) && !is_hot);
         assert!(is_allowed, "{name}");

@@ -10,8 +10,8 @@ const CALLS: [&str; 2] = ["send_early(", "emit_early("];
 /// Variables that hold a reason, such as `let why = Early::Authority(…)`: the reason is then spelt, and can
 /// be explained, at the definition.
 fn names(text: &str) -> Vec<String> {
-    let places = text.match_indices("= Early::");
-    let before = places.map(|(place, _)| text[..place].trim_end().trim_end_matches(": Early"));
+    let matches = text.match_indices("= Early::");
+    let before = matches.map(|(offset, _)| text[..offset].trim_end().trim_end_matches(": Early"));
     let words = before.filter_map(|text| {
         text.rsplit(|c: char| c != '_' && !c.is_alphanumeric())
             .next()
@@ -28,33 +28,33 @@ fn without_reason(text: &str, names: &[String]) -> Vec<usize> {
         .lines()
         .map(|line| format!("{}\n", code(line)))
         .collect();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for call in CALLS {
         for (start, _) in text.match_indices(call) {
             if text[..start].ends_with("fn ") {
                 continue;
             }
             let arguments = arguments(&text[start + call.len()..]);
-            let named = names.iter().any(|name| arguments.contains(name.as_str()));
-            if !named && !arguments.contains("Early::") {
-                found.push(text[..start].matches('\n').count() + 1);
+            let uses_constant = names.iter().any(|name| arguments.contains(name.as_str()));
+            if !uses_constant && !arguments.contains("Early::") {
+                violations.push(text[..start].matches('\n').count() + 1);
             }
         }
     }
-    found
+    violations
 }
 
 /// The text before the parenthesis that closes a call.
 fn arguments(after: &str) -> &str {
     let mut depth = 1;
-    for (place, letter) in after.char_indices() {
-        match letter {
+    for (offset, character) in after.char_indices() {
+        match character {
             '(' => depth += 1,
             ')' => depth -= 1,
             _ => {}
         }
         if depth == 0 {
-            return &after[..place];
+            return &after[..offset];
         }
     }
     after
@@ -79,14 +79,17 @@ fn every_early_call_spells_its_reason() {
 
 #[test]
 fn the_search_tells_a_call_with_a_reason_from_one_without() {
-    let none = |text| without_reason(text, &[]);
-    assert!(none("e.send_early(to, f(x), Early::QuorumHolds);").is_empty());
-    assert!(none("fn send_early(&mut self, why: Early) {}").is_empty());
-    assert!(none("// e.send_early(to, x, why)").is_empty());
-    assert_eq!(none("x\ne.emit_early(x, why); Early::QuorumHolds"), [2]);
-    let named = "const MINE: Early = Early::Authority(Lsn::ZERO);\ne.emit_early(x, MINE);";
-    assert!(without_reason(named, &names(named)).is_empty());
-    assert_eq!(none(named), [2]);
+    let violations = |text| without_reason(text, &[]);
+    assert!(violations("e.send_early(to, f(x), Early::QuorumHolds);").is_empty());
+    assert!(violations("fn send_early(&mut self, why: Early) {}").is_empty());
+    assert!(violations("// e.send_early(to, x, why)").is_empty());
+    assert_eq!(
+        violations("x\ne.emit_early(x, why); Early::QuorumHolds"),
+        [2]
+    );
+    let with_constant = "const MINE: Early = Early::Authority(Lsn::ZERO);\ne.emit_early(x, MINE);";
+    assert!(without_reason(with_constant, &names(with_constant)).is_empty());
+    assert_eq!(violations(with_constant), [2]);
     let local = "let why = Early::Campaign;\ne.send_early(to, x, why);";
     assert!(without_reason(local, &names(local)).is_empty());
 }

@@ -24,7 +24,7 @@ fn module(file: &Path, name: &str) -> String {
 /// The front page of a public module does. A private one adds methods to the types of others, and each of these does.
 #[test]
 fn an_item_that_needs_a_feature_names_it() {
-    let mut found = 0;
+    let mut checked = 0;
     for file in libraries().flat_map(|library| rust_files(&root().join(library).join("src"))) {
         let text = fs::read_to_string(&file).expect("it was found");
         for (gate, line) in text.lines().zip(text.lines().skip(1)) {
@@ -33,36 +33,36 @@ fn an_item_that_needs_a_feature_names_it() {
             let (Some(feature), Some(line)) = (feature, line.strip_suffix(';')) else {
                 continue;
             };
-            let words = format!("eature `{feature}`");
+            let phrase = format!("eature `{feature}`");
             if let Some(name) = line.strip_prefix("pub mod ") {
                 let source = module(&file, name);
                 let mut front = source.lines().take_while(|line| line.starts_with("//!"));
-                let is_named = front.any(|line| line.contains(&words));
-                assert!(is_named, "the page of `{name}` lacks: F{words}");
-                found += 1;
+                let is_mentioned = front.any(|line| line.contains(&phrase));
+                assert!(is_mentioned, "the page of `{name}` lacks: F{phrase}");
+                checked += 1;
             } else if let Some(name) = line.strip_prefix("mod ") {
                 let source = module(&file, name);
-                found += methods_that_name(&words, &source);
+                checked += methods_that_name(&phrase, &source);
             }
         }
     }
-    assert!(found > 10, "only {found} are found");
+    assert!(checked > 10, "only {checked} are found");
 }
 
 /// How many public methods there are, all of which have these words in their documentation.
-fn methods_that_name(words: &str, source: &str) -> usize {
+fn methods_that_name(phrase: &str, source: &str) -> usize {
     let mut methods = 0;
-    let mut is_named = false;
+    let mut is_mentioned = false;
     for line in source.lines().map(str::trim_start) {
         if line.starts_with("///") {
-            is_named |= line.contains(words);
+            is_mentioned |= line.contains(phrase);
         } else if line.starts_with("pub fn ") || line.starts_with("pub async fn ") {
-            assert!(is_named, "`{line}` lacks: F{words}");
+            assert!(is_mentioned, "`{line}` lacks: F{phrase}");
             methods += 1;
-            is_named = false;
+            is_mentioned = false;
         } else if !line.starts_with("#[") {
             // Only attributes stand between a method and its documentation.
-            is_named = false;
+            is_mentioned = false;
         }
     }
     methods
@@ -78,7 +78,7 @@ fn published_pages_show_every_feature() {
         for name in ["metadata", "docs", "rs", "all-features"] {
             value = value.and_then(|table| table.get(name));
         }
-        let shows_all = value.and_then(toml::Value::as_bool);
-        assert_eq!(shows_all, Some(true), "{library}");
+        let has_all_features = value.and_then(toml::Value::as_bool);
+        assert_eq!(has_all_features, Some(true), "{library}");
     }
 }

@@ -25,13 +25,13 @@ fn prose(page: &Path) -> Vec<String> {
 
 /// The anchor of a heading in links.
 fn anchor(heading: &str) -> String {
-    let kept = heading.trim().chars().filter_map(|c| match c {
+    let characters = heading.trim().chars().filter_map(|c| match c {
         ' ' => Some('-'),
         '-' | '_' => Some(c),
         c if c.is_alphanumeric() => c.to_lowercase().next(),
         _ => None,
     });
-    kept.collect()
+    characters.collect()
 }
 
 #[test]
@@ -45,20 +45,20 @@ fn every_link_leads_somewhere() {
                     continue;
                 }
                 let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-                let found = match file {
+                let target_file = match file {
                     "" => page.clone(),
                     file => page.parent().expect("it is in a directory").join(file),
                 };
-                let shown = page.display();
-                assert!(found.exists(), "{shown}: there is no {target}");
+                let display_path = page.display();
+                assert!(target_file.exists(), "{display_path}: there is no {target}");
                 let has_heading = || {
-                    let lines = prose(&found);
+                    let lines = prose(&target_file);
                     let mut headings = lines.iter().filter(|line| line.starts_with('#'));
                     headings.any(|line| anchor(line.trim_start_matches('#')) == heading)
                 };
                 assert!(
                     heading.is_empty() || has_heading(),
-                    "{shown}: {target} has no such heading"
+                    "{display_path}: {target} has no such heading"
                 );
                 links += 1;
             }
@@ -74,7 +74,7 @@ fn every_page_that_a_file_names_exists() {
     let readmes = members().into_iter();
     let readmes = readmes.map(|member| root().join(member).join("README.md"));
     let files = all_rust_files().into_iter().chain(others.concat());
-    let mut named = 0;
+    let mut checked = 0;
     for file in files.chain(readmes) {
         let text = fs::read_to_string(&file).unwrap_or_default();
         for rest in text.split("docs/").skip(1) {
@@ -83,11 +83,11 @@ fn every_page_that_a_file_names_exists() {
             if Path::new(page).extension().is_some_and(|end| end == "md") {
                 let exists = root().join("docs").join(page).exists();
                 assert!(exists, "{}: there is no page {page}", file.display());
-                named += 1;
+                checked += 1;
             }
         }
     }
-    assert!(named > 20, "hardly any was found: {named}");
+    assert!(checked > 20, "hardly any was found: {checked}");
 }
 
 #[test]
@@ -117,9 +117,9 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
         let directory = root().join(&member);
         let text = fs::read_to_string(directory.join("Cargo.toml")).expect(&member);
         let manifest: toml::Table = text.parse().expect(&member);
-        let named = manifest["package"].get("readme");
-        let named = named.and_then(toml::Value::as_str);
-        assert_eq!(named, Some("README.md"), "of {member}");
+        let readme = manifest["package"].get("readme");
+        let readme = readme.and_then(toml::Value::as_str);
+        assert_eq!(readme, Some("README.md"), "of {member}");
         for line in prose(&directory.join("README.md")) {
             let mut targets = line.split("](").skip(1);
             assert!(
@@ -151,15 +151,18 @@ fn every_paper_that_comments_cite_is_listed() {
             .lines()
             .filter(|line| line.trim_start().starts_with("//"));
         for key in comments.flat_map(|line| line.split('[').skip(1).filter_map(paper)) {
-            let shown = file.display();
-            assert!(list.contains(&format!("| [{key}] |")), "{shown}: {key}");
+            let display_path = file.display();
+            assert!(
+                list.contains(&format!("| [{key}] |")),
+                "{display_path}: {key}"
+            );
             cited += 1;
         }
     }
     assert!(cited > 100, "hardly any was found: {cited}");
 }
 
-/// A line of `cargo bench` does not say what it measures.
+/// The output of `cargo bench` does not explain what each benchmark measures.
 #[test]
 fn the_manual_explains_every_group_of_benchmarks() {
     let page = fs::read_to_string(root().join("docs/measuring.md")).expect("it is there");

@@ -15,7 +15,7 @@ const AREAS: [&str; 9] = ["px", "mp", "rf", "rl", "tp", "th", "st", "nw", "x"];
 fn row(line: &str) -> Option<(&str, Vec<&str>)> {
     let mut cells = line.strip_prefix("| ")?.split(" | ");
     let case = cells.next()?;
-    let _what = cells.next()?;
+    let _description = cells.next()?;
     let tests = cells.next().unwrap_or_default();
     Some((case, tests.split('`').skip(1).step_by(2).collect()))
 }

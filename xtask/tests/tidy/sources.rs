@@ -7,8 +7,9 @@ use std::{
 
 /// The workspace's root.
 pub(crate) fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent()
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir
+        .parent()
         .expect("this package is in a workspace")
         .to_owned()
 }
@@ -43,7 +44,7 @@ pub(crate) fn rust_files(directory: &Path) -> Vec<PathBuf> {
 
 /// Every file below `directory`, in order.
 pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     let mut directories = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -51,12 +52,12 @@ pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
             if path.is_dir() && entry.file_name() != "target" {
                 directories.push(path);
             } else if path.is_file() {
-                found.push(path);
+                files.push(path);
             }
         }
     }
-    found.sort();
-    found
+    files.sort();
+    files
 }
 
 /// Every Rust file of every package.
@@ -81,10 +82,10 @@ pub(crate) fn code(line: &str) -> &str {
 #[test]
 fn no_todo_markers_are_left() {
     let forbidden = ["todo!(", "unimplemented!(", "dbg!("];
-    let this = Path::new("tidy").join("sources.rs");
+    let this_file = Path::new("tidy").join("sources.rs");
     for file in all_rust_files()
         .iter()
-        .filter(|file| !file.ends_with(&this))
+        .filter(|file| !file.ends_with(&this_file))
     {
         let text = fs::read_to_string(file).expect("it was found");
         for (number, line) in text.lines().enumerate() {

@@ -14,7 +14,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// The same for groups with a very long heartbeat interval.
 const SETTLE_QUIET: Duration = Duration::from_secs(1_990);
 /// A transaction is completely finished after this many delays.
-const OVER: u32 = 15;
+const COMPLETION_DELAYS: u32 = 15;
 /// Maximum seeds to try until the leaders are on the machines that a subject needs.
 const SEEDS: u64 = 100;
 
@@ -42,7 +42,7 @@ pub(super) trait Subject {
     /// The body of call `number`.
     fn body(&self, number: u64) -> Bytes;
 
-    fn is_done(&self, answer: &Answer) -> bool;
+    fn is_done(&self, response: &Answer) -> bool;
 }
 
 /// The cost of the transaction in an otherwise idle cluster.
@@ -59,7 +59,7 @@ pub(super) struct Trial<'a, S: Subject> {
     world: World<S::Algorithm>,
     pub(super) seed: u64,
     coordinator: NodeId,
-    made: u64,
+    calls_sent: u64,
 }
 
 impl<'a, S: Subject> Trial<'a, S> {
@@ -85,10 +85,13 @@ impl<'a, S: Subject> Trial<'a, S> {
                 world: World::new(seed, members.clone(), options.clone(), config)?,
                 seed,
                 coordinator: NodeId(1),
-                made: 0,
+                calls_sent: 0,
             };
-            for place in 0..members.count() {
-                trial.world.start(place).map_err(|it| it.to_string())?;
+            for node_index in 0..members.count() {
+                trial
+                    .world
+                    .start(node_index)
+                    .map_err(|cause| cause.to_string())?;
             }
             trial.pass(settle)?;
             if let Some(coordinator) = subject.coordinator(&trial.world) {
@@ -108,7 +111,7 @@ impl<'a, S: Subject> Trial<'a, S> {
                 self.send(self.coordinator, client, Sequence(0), Bytes::new())?;
             }
         }
-        self.pass(DELAY * OVER)
+        self.pass(DELAY * COMPLETION_DELAYS)
     }
 
     fn send(
@@ -118,20 +121,20 @@ impl<'a, S: Subject> Trial<'a, S> {
         sequence: Sequence,
         body: Bytes,
     ) -> Result<CallId, String> {
-        self.made += 1;
-        let id = CallId(self.made);
+        self.calls_sent += 1;
+        let id = CallId(self.calls_sent);
         let call = Call {
             id,
             client,
             sequence,
             body,
         };
-        let called = self.world.call(place(node), call);
-        called.map(|_| id).map_err(|it| it.to_string())
+        let result = self.world.call(index_of(node), call);
+        result.map(|_| id).map_err(|error| error.to_string())
     }
 
     fn call(&mut self, node: NodeId, client: ClientId) -> Result<CallId, String> {
-        let number = self.made + 1;
+        let number = self.calls_sent + 1;
         self.send(node, client, Sequence(number), self.subject.body(number))
     }
 
@@ -139,7 +142,7 @@ impl<'a, S: Subject> Trial<'a, S> {
     fn step(&mut self, end: Time) -> Result<bool, String> {
         let is_due = self.world.next().is_some_and(|next| next <= end);
         if is_due {
-            self.world.step().map_err(|it| it.to_string())?;
+            self.world.step().map_err(|error| error.to_string())?;
         }
         Ok(is_due)
     }
@@ -155,9 +158,9 @@ impl<'a, S: Subject> Trial<'a, S> {
     /// Runs until the call completes or `end`. Returns whether it succeeded.
     fn is_done(&mut self, call: CallId, end: Time) -> Result<bool, String> {
         loop {
-            let mut answers = self.world.take_answers().into_iter();
-            if let Some((_, _, answer)) = answers.find(|(_, id, _)| *id == call) {
-                return Ok(self.subject.is_done(&answer));
+            let mut responses = self.world.take_answers().into_iter();
+            if let Some((_, _, response)) = responses.find(|(_, id, _)| *id == call) {
+                return Ok(self.subject.is_done(&response));
             }
             if !self.step(end)? {
                 return Ok(false);
@@ -167,26 +170,26 @@ impl<'a, S: Subject> Trial<'a, S> {
 
     /// Runs the first client's transaction and returns its latency.
     fn transact(&mut self) -> Result<Duration, String> {
-        let began = self.world.now();
+        let started_at = self.world.now();
         let call = self.call(self.coordinator, CLIENTS[0])?;
-        match self.is_done(call, began + SETTLE)? {
-            true => Ok(self.world.now().since(began)),
+        match self.is_done(call, started_at + SETTLE)? {
+            true => Ok(self.world.now().since(started_at)),
             false => Err("a transaction has failed although no machine has".to_owned()),
         }
     }
 
     /// Kills a node permanently, losing its unsynced records.
     pub(super) fn kill(&mut self, node: NodeId) {
-        self.world.crash(place(node), Some(Keep::Synced));
+        self.world.crash(index_of(node), Some(Keep::Synced));
     }
 
     /// Kills the coordinator `steps` steps into a transaction. Returns false if the transaction
     /// finishes first.
     pub(super) fn kill_after(&mut self, steps: usize) -> Result<bool, String> {
-        let over = self.world.now() + DELAY * OVER;
+        let deadline = self.world.now() + DELAY * COMPLETION_DELAYS;
         self.call(self.coordinator, CLIENTS[0])?;
         for _ in 0..steps {
-            if !self.step(over)? {
+            if !self.step(deadline)? {
                 return Ok(false);
             }
         }
@@ -197,11 +200,11 @@ impl<'a, S: Subject> Trial<'a, S> {
     /// The time that the second client needs for the transaction, trying the running machines in
     /// turn. `None` if it exceeds `limit`.
     pub(super) fn write_again(&mut self, limit: Duration) -> Result<Option<Duration>, String> {
-        let began = self.world.now();
+        let started_at = self.world.now();
         for node in self.running().into_iter().cycle() {
             let call = self.call(node, CLIENTS[1])?;
-            let is_done = self.is_done(call, began + limit)?;
-            let waited = self.world.now().since(began);
+            let is_done = self.is_done(call, started_at + limit)?;
+            let waited = self.world.now().since(started_at);
             if is_done {
                 return Ok(Some(waited));
             }
@@ -223,10 +226,12 @@ impl<'a, S: Subject> Trial<'a, S> {
     pub(super) fn in_doubt(&self) -> usize {
         let running = self.running().into_iter();
         let unresolved = running.filter_map(|node| self.world.protocol(node)?.unresolved());
-        unresolved.filter(|it| it.in_doubt > 0).count()
+        unresolved
+            .filter(|shard_status| shard_status.in_doubt > 0)
+            .count()
     }
 }
 
-const fn place(node: NodeId) -> usize {
+const fn index_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }

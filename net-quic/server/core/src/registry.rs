@@ -38,11 +38,11 @@ impl Visitor for Names {
     }
 }
 
-/// The names of the algorithms that `each` visits.
+/// The names of the algorithms that `for_each_algorithm` visits.
 #[doc(hidden)]
-pub fn names_of(each: impl FnOnce(&mut Names)) -> Vec<&'static str> {
+pub fn names_of(for_each_algorithm: impl FnOnce(&mut Names)) -> Vec<&'static str> {
     let mut names = Names(Vec::new());
-    each(&mut names);
+    for_each_algorithm(&mut names);
     names.0
 }
 
@@ -63,7 +63,7 @@ impl<'a, V> FirstNamed<'a, V> {
 
     /// The visitor, if it is to visit the algorithm called `name`.
     pub fn select(&mut self, name: &str) -> Option<&mut V> {
-        self.name.take_if(|wanted| *wanted == name)?;
+        self.name.take_if(|requested| *requested == name)?;
         Some(self.visitor)
     }
 

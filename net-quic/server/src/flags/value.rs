@@ -15,7 +15,7 @@ pub fn count<T>(
 where
     T: TryFrom<u64>,
 {
-    move |text| within(quantity::count(text).map_err(message)?, &range, "")
+    move |text| check_range(quantity::count(text).map_err(message)?, &range, "")
 }
 
 /// One value, or several separated by commas: `1,8,64`.
@@ -48,10 +48,12 @@ pub fn fractions(
     item: fn(&str) -> Result<f64, String>,
 ) -> impl Fn(&str) -> Result<Box<[f64]>, String> + Clone + Send + Sync + 'static {
     move |text| {
-        let is_whole = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_digit());
+        let is_integer = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_digit());
         match text.split_once(',') {
             // `0,1` is a list: both ends of the usual range.
-            Some((a, b)) if is_whole(a) && is_whole(b.trim_end_matches('%')) && text != "0,1" => {
+            Some((a, b))
+                if is_integer(a) && is_integer(b.trim_end_matches('%')) && text != "0,1" =>
+            {
                 Err(format!(
                     "the comma is ambiguous; write {a}.{b} for one number, or {a}.0,{b} for two"
                 ))
@@ -68,16 +70,16 @@ pub fn size<T>(
 where
     T: TryFrom<u64>,
 {
-    move |text| within(quantity::size(text).map_err(message)?, &range, " bytes")
+    move |text| check_range(quantity::size(text).map_err(message)?, &range, " bytes")
 }
 
-fn within<T: TryFrom<u64>>(
+fn check_range<T: TryFrom<u64>>(
     value: u64,
     range: &RangeInclusive<u64>,
     unit: &str,
 ) -> Result<T, String> {
-    let fits = range.contains(&value).then(|| T::try_from(value).ok());
-    fits.flatten().ok_or_else(|| {
+    let converted = range.contains(&value).then(|| T::try_from(value).ok());
+    converted.flatten().ok_or_else(|| {
         format!(
             "{value}{unit} is not between {} and {}",
             range.start(),
@@ -107,7 +109,7 @@ pub fn seconds_or_none(text: &str) -> Result<f64, String> {
 pub fn some_seconds(text: &str) -> Result<f64, String> {
     match seconds(text)? {
         0.0 => Err("must be more than 0 seconds".to_owned()),
-        some => Ok(some),
+        nonzero => Ok(nonzero),
     }
 }
 
@@ -123,13 +125,13 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
             }
         }
     };
-    within(ms, &(1..=3_600_000), " ms")
+    check_range(ms, &(1..=3_600_000), " ms")
 }
 
 /// A number of days, such as `90` or `90d`; from one day to ten years.
 pub fn days(text: &str) -> Result<u32, String> {
     let number = text.trim().trim_end_matches("days").trim_end_matches('d');
-    within(
+    check_range(
         quantity::count(number).map_err(message)?,
         &(1..=3650),
         " days",

@@ -48,7 +48,7 @@ pub(super) fn recall_joins(config: &mut Config) {
 pub(super) fn name_disks(
     file: &Path,
     config: &Config,
-    who: wal::Identity,
+    log_identity: wal::Identity,
     can_rejoin: bool,
 ) -> anyhow::Result<()> {
     let disks = config.disks();
@@ -56,7 +56,7 @@ pub(super) fn name_disks(
         return Ok(());
     }
     let disk = match (wal::whose(&config.data), config.disk) {
-        (Ok((found, disk)), _) if found == who => disk,
+        (Ok((stored_identity, disk)), _) if stored_identity == log_identity => disk,
         // The start itself would advise formatting, which is right only for a new node.
         (Err(wal::OpenError::NotFormatted { .. }), Some(lost)) => {
             return Err(refusal(lost_disk(file, config, lost.0, can_rejoin)));
@@ -68,25 +68,25 @@ pub(super) fn name_disks(
     }
     let directory = OfflineDirectory::resolve(&config.data).map_err(refused)?;
     if let Some(_lock) = directory.lock().map_err(refused)? {
-        let named = node::name_disks(&config.data, &disks);
-        named.map_err(|error| refusal(advice(one_line(&error.into()), can_rejoin)))?;
+        let result = node::name_disks(&config.data, &disks);
+        result.map_err(|error| refusal(advice(one_line(&error.into()), can_rejoin)))?;
     }
     Ok(())
 }
 
 /// Reports an initial member whose disk ID differs from the one in its configuration.
-pub(super) fn other_disk(config: &Config, found: DiskId, can_rejoin: bool) -> Option<String> {
-    let founding = *config.disks().get(&NodeId(config.node))?;
-    (config.joins == Joins::Founds && founding != found).then(|| {
-        let founds = || {
+pub(super) fn other_disk(config: &Config, stored_disk: DiskId, can_rejoin: bool) -> Option<String> {
+    let initial_disk = *config.disks().get(&NodeId(config.node))?;
+    (config.joins == Joins::Founds && initial_disk != stored_disk).then(|| {
+        let describe_mismatch = || {
             format!(
-                "node {} founded its group with disk {founding}, and {} is disk {found}: {}",
+                "node {} founded its group with disk {initial_disk}, and {} is disk {stored_disk}: {}",
                 config.node,
                 config.data.display(),
-                remedy(config, founding, can_rejoin)
+                remedy(config, initial_disk, can_rejoin)
             )
         };
-        older_file(config).unwrap_or_else(founds)
+        older_file(config).unwrap_or_else(describe_mismatch)
     })
 }
 
@@ -95,28 +95,32 @@ pub(super) fn other_disk(config: &Config, found: DiskId, can_rejoin: bool) -> Op
 /// went through `--rejoin`: any other disk has lost the node's promises, and must not start as if
 /// it had been readmitted.
 pub(super) fn older_file(config: &Config) -> Option<String> {
-    let own = NodeId(config.node);
-    let founders = |group: GroupId| {
+    let local_node = NodeId(config.node);
+    let initial_members = |group: GroupId| {
         let directory = match group {
             GroupId(0) => config.data.clone(),
             GroupId(number) => config.data.join("groups").join(number.to_string()),
         };
         match Founding::read(&RealFileSystem, &directory).ok()??.founders {
             // A node that joined later is not among the initial members that it stores.
-            Founders::Nodes(founders) if !founders.contains(&own) => Some(founders),
+            Founders::Nodes(initial_members) if !initial_members.contains(&local_node) => {
+                Some(initial_members)
+            }
             _ => None,
         }
     };
     if config.joins != Joins::Founds {
         return None;
     }
-    let founders = config.group_ids().find_map(founders)?;
+    let initial_members = config.group_ids().find_map(initial_members)?;
     let (_, disk) = wal::whose(&config.data).ok()?;
     // Any index will do: the node finds the entry that readmitted it in its log.
     let joins = joins(config.readmitted(Index(1)));
     // `--rejoin` adds these peers for a node that was its group's only initial member.
-    let listed = config.founders();
-    let unlisted = founders.iter().filter(|node| !listed.contains(node));
+    let configured_members = config.founders();
+    let unlisted = initial_members
+        .iter()
+        .filter(|node| !configured_members.contains(node));
     let unlisted: Vec<_> = unlisted.map(|node| format!("node {node}")).collect();
     let peers = match unlisted.is_empty() {
         true => String::new(),
@@ -182,6 +186,6 @@ pub(crate) fn advice(error: String, can_rejoin: bool) -> String {
     if can_rejoin {
         return error;
     }
-    let without = |error: String, advice: &&str| error.replace(advice, "");
-    REJOIN_ADVICE.iter().fold(error, without)
+    let strip_advice = |error: String, advice: &&str| error.replace(advice, "");
+    REJOIN_ADVICE.iter().fold(error, strip_advice)
 }

@@ -36,20 +36,20 @@ pub(super) fn run(
         crate::output::eshowln!("{data} is ready for node {node}: it keeps nothing there");
         return Ok(DONE);
     }
-    let who = wal::Identity {
+    let log_identity = wal::Identity {
         cluster,
         node: NodeId(node),
     };
     let disk = match wal::whose(&config.data) {
-        Ok((found, disk)) if found == who => {
+        Ok((stored_identity, disk)) if stored_identity == log_identity => {
             crate::output::eshowln!("{data} is already formatted for node {node}, as disk {disk}");
             disk
         }
-        Ok((found, _)) => {
+        Ok((stored_identity, _)) => {
             return Err(refusal(format!(
                 "{data} belongs to node {} of cluster {}, not to node {node} of cluster {cluster}: \
                  configure another data directory, or the certificate that matches this one",
-                found.node, found.cluster
+                stored_identity.node, stored_identity.cluster
             )));
         }
         Err(OpenError::NotFormatted { .. }) => {

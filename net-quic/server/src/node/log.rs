@@ -47,8 +47,8 @@ pub(super) fn start() {
 fn filter(text: &str) -> (EnvFilter, Vec<String>) {
     let parts = text.split(',').map(str::trim);
     let parts = parts.filter(|part| !part.is_empty());
-    let (mut parts, wrong): (Vec<_>, Vec<_>) = parts.partition(|part| is_understood(part));
-    let mut mistakes: Vec<_> = wrong
+    let (mut parts, invalid): (Vec<_>, Vec<_>) = parts.partition(|part| is_understood(part));
+    let mut mistakes: Vec<_> = invalid
         .iter()
         .map(|part| {
             format!(
@@ -58,8 +58,8 @@ fn filter(text: &str) -> (EnvFilter, Vec<String>) {
         })
         .collect();
     if !parts.iter().any(|part| part.parse::<LevelFilter>().is_ok()) {
-        let doubtful = parts.iter().filter(|part| is_doubtful(part));
-        mistakes.extend(doubtful.map(|part| {
+        let suspicious = parts.iter().filter(|part| is_doubtful(part));
+        mistakes.extend(suspicious.map(|part| {
             format!(
                 "`{part}` is not a log level, so it is treated as a module; warnings from other \
                  modules are shown too"
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn typo_in_the_filter_never_disables_errors() {
-        for (text, means) in [
+        for (text, expected) in [
             ("", "warn"),
             (" , ", "warn"),
             ("info ", "info"),
@@ -109,7 +109,7 @@ mod tests {
             ("own_algorithm=debug", "own_algorithm=debug"),
         ] {
             let (filter, mistakes) = filter(text);
-            assert_eq!((filter.to_string().as_str(), mistakes.len()), (means, 0));
+            assert_eq!((filter.to_string().as_str(), mistakes.len()), (expected, 0));
         }
         for (text, module, mistakes) in [
             (
@@ -123,14 +123,14 @@ mod tests {
             ("warning", "warning=trace", 1),
             ("raft=verbose,net_quic=info", "net_quic=info", 1),
         ] {
-            let (filter, found) = filter(text);
+            let (filter, problems) = filter(text);
             let filter = filter.to_string();
             let parts: Vec<_> = filter.split(',').collect();
             assert!(
                 parts.contains(&"warn") && parts.contains(&module),
                 "{filter}"
             );
-            assert_eq!(found.len(), mistakes, "{found:?}");
+            assert_eq!(problems.len(), mistakes, "{problems:?}");
         }
         for text in ["raft=verbose", "raft = debug", "info warn", "info;warn"] {
             let (filter, mistakes) = filter(text);

@@ -14,25 +14,30 @@ type NamedOptions = BTreeMap<String, String>;
 
 const THREE_PHASE: &str = "threephase";
 
-/// Sets `named` options in the options of `A`.
+/// Sets `named_options` in the options of `A`.
 ///
 /// # Errors
 /// A message that names an option or a value that `A` does not have.
-pub fn apply_options<A: Runnable>(named: &NamedOptions, to: &mut A::Options) -> Result<(), String> {
-    options::apply::<A>(to, named).map_err(|error| match &error {
+pub fn apply_options<A: Runnable>(
+    named_options: &NamedOptions,
+    to: &mut A::Options,
+) -> Result<(), String> {
+    options::apply::<A>(to, named_options).map_err(|error| match &error {
         OptionError::Unknown { name, .. } => {
-            let known = A::named_options().into_iter().map(|option| option.name());
-            format!("{error}{}", names::meant(name, known))
+            let known_names = A::named_options().into_iter().map(|option| option.name());
+            format!("{error}{}", names::meant(name, known_names))
         }
         _ => error.to_string(),
     })
 }
 
 /// Whether the options configure leases for reads.
-pub fn uses_lease(named: &NamedOptions) -> bool {
-    named.get("reads").is_some_and(|reads| reads == "lease")
-        || named.contains_key("lease_percent")
-        || named.contains_key("lease_ms")
+pub fn uses_lease(named_options: &NamedOptions) -> bool {
+    named_options
+        .get("reads")
+        .is_some_and(|reads| reads == "lease")
+        || named_options.contains_key("lease_percent")
+        || named_options.contains_key("lease_ms")
 }
 
 /// The line that `init` adds to the files of a new cluster. A default cannot change instead,

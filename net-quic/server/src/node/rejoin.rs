@@ -82,11 +82,11 @@ impl Rejoin {
     /// gives its new name.
     pub async fn readmit(&self, progress: Progress<'_>) -> anyhow::Result<Config> {
         let (node, groups) = (NodeId(self.config.node), &self.groups);
-        let wrong = |why: String| refusal(format!("{}: {why}", self.file.display()));
+        let config_error = |reason: String| refusal(format!("{}: {reason}", self.file.display()));
         // Check the address before changing anything: without one, the group would remove the node
         // and be unable to add it back.
-        let listed = self.config.is_listed().then(|| self.config.announced());
-        let listed = listed.transpose().map_err(wrong)?;
+        let listed_address = self.config.is_listed().then(|| self.config.announced());
+        let listed_address = listed_address.transpose().map_err(config_error)?;
         let client = self.client().await.map_err(refused)?;
         let data = self.on_disk(Self::check_files).await.map_err(refused)?;
         let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
@@ -106,18 +106,20 @@ impl Rejoin {
             );
             return Ok(self.config.clone());
         }
-        let address = match listed {
+        let address = match listed_address {
             Some(address) => address,
             None => {
-                let known = replacement.address();
-                let known = self.on_disk(|this| remembered(&this.file, known)).await;
-                address_of_added(&self.config, known).map_err(wrong)?
+                let known_address = replacement.address();
+                let known_address = self
+                    .on_disk(|this| remembered(&this.file, known_address))
+                    .await;
+                address_of_added(&self.config, known_address).map_err(config_error)?
             }
         };
         // The only initial member of a group lists no peers, and needs some to join.
         let mut unlisted = match self.config.lists_others() {
             true => Vec::new(),
-            false => peers(Vec::from_iter(replacement.other_voters())).map_err(wrong)?,
+            false => peers(Vec::from_iter(replacement.other_voters())).map_err(config_error)?,
         };
         let readmitted = if keeps_data(&self.config) {
             let readmitted = replacement.readmit(&data, &address).await;
@@ -249,9 +251,9 @@ impl PlacedVisitor for Rejoin {
 /// An error message when there are none.
 fn peers(members: Vec<(NodeId, HostAddress)>) -> Result<Vec<Peer>, String> {
     if members.is_empty() {
-        let why = "the file lists no other node, and the group reports no address for one: add a \
+        let reason = "the file lists no other node, and the group reports no address for one: add a \
              [[peer]] for a voter";
-        return Err(why.to_owned());
+        return Err(reason.to_owned());
     }
     let members = members.into_iter();
     let peers = members.map(|(node, address)| Peer {
@@ -271,13 +273,13 @@ fn address_file(file: &Path) -> PathBuf {
 
 /// Saves and returns the address that the groups report. If they report none, returns the one that
 /// an interrupted command saved.
-fn remembered(file: &Path, known: Option<HostAddress>) -> Option<HostAddress> {
-    let Some(known) = known else {
+fn remembered(file: &Path, known_address: Option<HostAddress>) -> Option<HostAddress> {
+    let Some(known_address) = known_address else {
         return fs::read_to_string(address_file(file)).ok()?.parse().ok();
     };
     // Best effort: the file is needed only if this command is interrupted.
-    let _ = fs::write(address_file(file), known.to_string());
-    Some(known)
+    let _ = fs::write(address_file(file), known_address.to_string());
+    Some(known_address)
 }
 
 /// The address of a node that joined later. The groups' record takes precedence, because
@@ -286,20 +288,23 @@ fn remembered(file: &Path, known: Option<HostAddress>) -> Option<HostAddress> {
 /// # Errors
 /// A message if the groups have no address, and the listen address is not one that nodes can
 /// connect to.
-fn address_of_added(config: &Config, known: Option<HostAddress>) -> Result<HostAddress, String> {
-    known.map_or_else(|| config.announced(), Ok)
+fn address_of_added(
+    config: &Config,
+    known_address: Option<HostAddress>,
+) -> Result<HostAddress, String> {
+    known_address.map_or_else(|| config.announced(), Ok)
 }
 
 /// Suggests `members --move` if the group's address for this node differs from its listen address.
-fn warn_of_move(config: &Config, known: &HostAddress) {
+fn warn_of_move(config: &Config, known_address: &HostAddress) {
     let node = config.node;
-    if let Ok(listens) = config.announced()
-        && known.socket().is_some()
-        && *known != listens
+    if let Ok(announced) = config.announced()
+        && known_address.socket().is_some()
+        && *known_address != announced
     {
         tracing::warn!(
-            "node {node} listens at {listens}, but its group still advertises {known}: if that is its old address, \
-             run `{} members --config FILE --move {node}={listens}`",
+            "node {node} listens at {announced}, but its group still advertises {known_address}: if that is its old address, \
+             run `{} members --config FILE --move {node}={announced}`",
             crate::program::name()
         );
     }
@@ -410,15 +415,15 @@ mod tests {
     fn an_interrupted_rejoin_resumes_with_the_address_that_the_group_knew() {
         let (directory, _, mut config) = TestDir::new("address", &free_addresses(1));
         let file = directory.0.join("node-1.toml");
-        // As `members --add` writes the file of a node with a host name.
+        // `members --add` writes this configuration for a node with a host name.
         config.peers.clear();
         config.listen = ([0, 0, 0, 0], 4700).into();
         let error = address_of_added(&config, remembered(&file, None)).expect_err("none knows it");
         assert!(error.contains("listen"), "{error}");
-        let named: HostAddress = "node-1.example.org:4700".parse().expect("it is a name");
-        for known in [Some(named.clone()), None] {
-            let address = address_of_added(&config, remembered(&file, known));
-            assert_eq!(address.as_ref(), Ok(&named));
+        let host_name: HostAddress = "node-1.example.org:4700".parse().expect("it is a name");
+        for known_address in [Some(host_name.clone()), None] {
+            let address = address_of_added(&config, remembered(&file, known_address));
+            assert_eq!(address.as_ref(), Ok(&host_name));
         }
     }
 
@@ -433,8 +438,8 @@ mod tests {
         );
         let read = |file| fs::read(file).expect("it was not moved");
         let before = (read(&file), read(&disk));
-        let wrong = directory.0.join("typo");
-        let error = Rejoin::new(&file, config, &wrong)
+        let wrong_path = directory.0.join("typo");
+        let error = Rejoin::new(&file, config, &wrong_path)
             .readmit(&|_| {})
             .await
             .expect_err("there is no certificate");
@@ -492,8 +497,11 @@ mod tests {
         for _ in 0..2 {
             renew(&config).expect("nothing is in its way");
             let message = unfinished(&error, &data);
-            let aside = directory.0.join("data-1.damaged-1");
-            assert!(message.ends_with(&aside.display().to_string()), "{message}");
+            let moved_aside = directory.0.join("data-1.damaged-1");
+            assert!(
+                message.ends_with(&moved_aside.display().to_string()),
+                "{message}"
+            );
         }
     }
 
@@ -503,8 +511,11 @@ mod tests {
         assert_eq!(unneeded(&config.data), "");
         renew(&config).expect("nothing is in its way");
         let message = unneeded(&config.data);
-        let aside = directory.0.join("data-1.damaged-1");
-        assert!(message.ends_with(&aside.display().to_string()), "{message}");
+        let moved_aside = directory.0.join("data-1.damaged-1");
+        assert!(
+            message.ends_with(&moved_aside.display().to_string()),
+            "{message}"
+        );
     }
 
     /// Either the node's file or the operator's directory may be a stale copy.
@@ -521,13 +532,13 @@ mod tests {
         for name in ["ca.pem", "operator.pem", "operator.key"] {
             fs::copy(directory.0.join(name), operator.join(name)).expect("it is there");
         }
-        for (own, other) in [(&old, &new), (&new, &old)] {
+        for (own_ca, other) in [(&old, &new), (&new, &old)] {
             let text = toml::to_string(other).expect("it can be written");
             fs::write(operator.join("node-1.toml"), text).expect("the test directory is writable");
-            let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), own.clone(), &operator);
+            let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), own_ca.clone(), &operator);
             let client = rejoin.client().await.expect("its certificate is there");
-            let seen = client.inspect(NodeId(2), Duration::from_secs(20)).await;
-            assert!(seen.is_ok(), "{seen:?}");
+            let status = client.inspect(NodeId(2), Duration::from_secs(20)).await;
+            assert!(status.is_ok(), "{status:?}");
         }
     }
 
@@ -541,8 +552,8 @@ mod tests {
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let client = rejoin.client().await.expect("its certificate is there");
         let options = ChangeOptions::default().with_timeout(Duration::ZERO);
-        let found = DiskReplacement::prepare(&client, NodeId(1), &options).await;
-        let error = found.expect_err("node 3 does not run").to_string();
+        let replacement = DiskReplacement::prepare(&client, NodeId(1), &options).await;
+        let error = replacement.expect_err("node 3 does not run").to_string();
         assert!(error.contains("no other node shows a leader"), "{error}");
     }
 
@@ -551,9 +562,12 @@ mod tests {
     async fn promoting_a_voter_succeeds() {
         let (directory, cluster, config) = TestDir::new("votes", &free_addresses(2));
         let start = |node| cluster.start::<Raft, _>(NodeId(node), KeyValue::default());
-        let (one, two) = tokio::join!(start(1), start(2));
-        let (one, two) = (one.expect("it starts"), two.expect("it starts"));
-        let ready = (one.wait_until_ready().await, two.wait_until_ready().await);
+        let (node_1, node_2) = tokio::join!(start(1), start(2));
+        let (node_1, node_2) = (node_1.expect("it starts"), node_2.expect("it starts"));
+        let ready = (
+            node_1.wait_until_ready().await,
+            node_2.wait_until_ready().await,
+        );
         assert!(ready.0.is_some() && ready.1.is_some());
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let promoted = tokio::time::timeout(Duration::from_secs(60), rejoin.promote()).await;

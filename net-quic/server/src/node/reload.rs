@@ -199,11 +199,11 @@ fn set_election_timeout<R: Registry, A: Runnable>(
              the two rolling restarts in docs/operating/settings.md"
         );
     }
-    let wanted = Config {
+    let requested = Config {
         election_timeout: new.election_timeout,
         ..config.clone()
     };
-    let Some(options) = options::<R, A>(&wanted) else {
+    let Some(options) = options::<R, A>(&requested) else {
         return;
     };
     // A node without leases exchanges no messages with a leader that uses them.
@@ -244,13 +244,13 @@ fn log_unapplied(file: &Path, now: &Config, new: &Config) {
         tracing::error!("{file}: `{key}` cannot change while the node runs: restart it");
     }
     for key in immutable_changes(now, new) {
-        let life = match key {
+        let fixed_scope = match key {
             // `--rejoin` writes both.
             "disk" | "joins" => "disk",
             _ => "cluster",
         };
         tracing::error!(
-            "{file}: `{key}` never changes in the life of a {life}: {} before the next start",
+            "{file}: `{key}` never changes in the life of a {fixed_scope}: {} before the next start",
             undo_advice(now, key)
         );
     }
@@ -282,16 +282,16 @@ fn immutable_changes(now: &Config, new: &Config) -> Vec<&'static str> {
         ("groups", now.groups == new.groups),
         ("shards", now.shards == new.shards),
         ("node", now.node == new.node),
-        ("disk", keeps_disk(now, new)),
+        ("disk", has_same_disk(now, new)),
         ("joins", now.joins == new.joins),
     ])
 }
 
 /// Whether the new file has the node's current disk ID, or none. A file from before a `--rejoin`
 /// has the old one.
-fn keeps_disk(now: &Config, new: &Config) -> bool {
-    let own = |config: &Config| config.disks().remove(&NodeId(now.node));
-    match (own(now), own(new)) {
+fn has_same_disk(now: &Config, new: &Config) -> bool {
+    let own_disk = |config: &Config| config.disks().remove(&NodeId(now.node));
+    match (own_disk(now), own_disk(new)) {
         (Some(before), Some(after)) => before == after,
         _ => true,
     }

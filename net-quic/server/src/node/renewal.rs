@@ -60,8 +60,8 @@ pub(super) mod tests {
         let (directory, _, config) = TestDir::new("slash", &free_addresses(1));
         let old = fs::read(directory.0.join("data-1/identity")).expect("it was formatted");
         renew(&config).expect("it is moved aside");
-        let aside = fs::read(directory.0.join("data-1.damaged-1/identity"));
-        assert_eq!(aside.expect("nothing is thrown away"), old);
+        let moved_aside = fs::read(directory.0.join("data-1.damaged-1/identity"));
+        assert_eq!(moved_aside.expect("nothing is thrown away"), old);
         let new = fs::read(directory.0.join("data-1/identity"));
         assert_ne!(new.expect("there is a new disk"), old);
     }
@@ -85,7 +85,7 @@ pub(super) mod tests {
         assert!(disk.join("one/identity").exists() && !disk.join("one.damaged-2").exists());
         assert!(fs::read_link(&data).is_ok(), "the link is kept");
 
-        // As if the disk were not mounted: the mount point exists and is empty.
+        // Simulate an unmounted disk: the mount point exists and is empty.
         fs::remove_dir_all(disk.join("one")).expect("the test directory is writable");
         let error = renew(&config).expect_err("the disk is not mounted");
         assert!(format!("{error:#}").contains("mount its disk"), "{error:#}");

@@ -57,8 +57,8 @@ impl<A: Runnable> Replicas<A> {
         let refuse = |error| refusal(explain(config, error));
         let (protocol, options) = (settings.protocol.clone(), settings.runtime.clone());
         let host = Host::start(host_settings(settings)).await.map_err(refuse)?;
-        let found = host.groups().into_iter().map(|hosted| hosted.group);
-        check_number(config, found).map_err(refused)?;
+        let stored_groups = host.groups().into_iter().map(|hosted| hosted.group);
+        check_number(config, stored_groups).map_err(refused)?;
         store_number(config);
         host.require_equal(GROUPS, &config.groups.to_string());
         let start = async |group| {
@@ -115,10 +115,10 @@ impl<A: Runnable> Replicas<A> {
     /// # Errors
     /// The failure that stopped it.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
-        let waits = self.all.iter_mut().map(|(_, replica)| replica.wait());
-        let mut waits: Vec<_> = waits.map(Box::pin).collect();
+        let exits = self.all.iter_mut().map(|(_, replica)| replica.wait());
+        let mut exits: Vec<_> = exits.map(Box::pin).collect();
         let stopped = poll_fn(|context| {
-            let mut polled = waits.iter_mut().map(|wait| wait.as_mut().poll(context));
+            let mut polled = exits.iter_mut().map(|wait| wait.as_mut().poll(context));
             polled
                 .find(|polled| polled.is_ready())
                 .unwrap_or(Poll::Pending)

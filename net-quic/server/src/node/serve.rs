@@ -60,10 +60,10 @@ pub(super) fn run<R: Registry, A: Runnable>(
     mut reloads: Reloads,
 ) -> anyhow::Result<u8> {
     let runtime = config.runtime()?;
-    let serving = serve::<R, A>(config, identity, options, flags, &mut reloads);
-    let ended = runtime.block_on(boxed(serving));
+    let server = serve::<R, A>(config, identity, options, flags, &mut reloads);
+    let result = runtime.block_on(boxed(server));
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
-    ended
+    result
 }
 
 async fn serve<R: Registry, A: Runnable>(
@@ -105,14 +105,14 @@ async fn serve<R: Registry, A: Runnable>(
         })?;
     }
     tokio::pin!(terminated);
-    let mut looks = interval(LEADER_PREFERENCE_INTERVAL);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = interval(LEADER_PREFERENCE_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut polls = interval(POLL_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = &mut terminated => break,
-            _ = looks.tick(), if reloader.config.spreads_leaders() => {
+            _ = ticker.tick(), if reloader.config.spreads_leaders() => {
                 prefer_leaders(&node.all(), &reloader.config);
             }
             // A supervisor never changes the files, and may be measuring an idle node.
@@ -153,11 +153,11 @@ async fn start_replicas<A: Runnable>(
     config: &Config,
     settings: Settings<A>,
 ) -> anyhow::Result<Replicas<A>> {
-    let who = wal::Identity {
+    let log_identity = wal::Identity {
         cluster: settings.cluster,
         node: settings.node,
     };
-    name_disks(file, config, who, A::READMITS)?;
+    name_disks(file, config, log_identity, A::READMITS)?;
     let started = Replicas::start(config, settings).await;
     let node = started.map_err(|error| refusal(advice(one_line(&error), A::READMITS)))?;
     if let Some(cut) = &node.first().report().torn {
@@ -193,10 +193,10 @@ pub async fn meet(
         address,
     })?;
     // Reading blocks, and the node must continue meanwhile.
-    let told = tokio::task::spawn_blocking(supervised::read_peers).await??;
-    let places = told.peers.into_iter();
-    Ok(places
-        .map(|place| (NodeId(place.node), place.address))
+    let peer_list = tokio::task::spawn_blocking(supervised::read_peers).await??;
+    let addresses = peer_list.peers.into_iter();
+    Ok(addresses
+        .map(|peer| (NodeId(peer.node), peer.address))
         .collect())
 }
 

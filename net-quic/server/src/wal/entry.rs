@@ -21,31 +21,31 @@ use std::{
 };
 
 /// Maximum bytes of a command to show.
-const SHOWN: usize = 4096;
+const MAX_SHOWN_BYTES: usize = 4096;
 
 /// Runs `wal --entry`.
 ///
 /// # Errors
 /// A refusal if there is no such entry.
 pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> anyhow::Result<u8> {
-    let mut places = places(dir).map_err(super::unread)?;
-    let group = named(dir, &places, group)?;
-    places.retain(|place| place.group == group);
+    let mut locations = places(dir).map_err(super::unread)?;
+    let group = select_group(dir, &locations, group)?;
+    locations.retain(|location| location.group == group);
     let of_group = match group {
         GroupId(0) => dir.to_owned(),
         GroupId(number) => dir.join("groups").join(number.to_string()),
     };
-    let founding = Founding::read(&RealFileSystem, &of_group).map_err(refused)?;
+    let bootstrap_record = Founding::read(&RealFileSystem, &of_group).map_err(refused)?;
     let mut search = Search {
-        protocol: founding.and_then(|founding| founding.protocol),
-        records: records(&places).map_err(refused)?,
+        protocol: bootstrap_record.and_then(|bootstrap_record| bootstrap_record.protocol),
+        records: records(&locations).map_err(refused)?,
         index: Index(index),
-        found: None,
+        result: None,
         is_log: false,
     };
     R::each(&mut search);
     let dir = dir.display();
-    match search.found {
+    match search.result {
         Some(text) => {
             crate::output::show!("{text}");
             Ok(DONE)
@@ -61,32 +61,42 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
 }
 
 /// Selects the group. With several it must be named, because each has its own indexes.
-fn named(dir: &Path, places: &[RecordPlace], named: Option<u32>) -> anyhow::Result<GroupId> {
-    let groups: BTreeSet<_> = places.iter().map(|place| place.group).collect();
+fn select_group(
+    dir: &Path,
+    locations: &[RecordPlace],
+    requested: Option<u32>,
+) -> anyhow::Result<GroupId> {
+    let groups: BTreeSet<_> = locations.iter().map(|location| location.group).collect();
     let dir = dir.display();
-    match (named.map(GroupId), groups.first()) {
+    match (requested.map(GroupId), groups.first()) {
         (None, Some(first)) if groups.len() > 1 => Err(refusal(format!(
             "{dir} has entries of {} groups: name one, such as --group {}",
             groups.len(),
             first.0
         ))),
         (None, first) => Ok(first.copied().unwrap_or_default()),
-        (Some(named), _) if groups.contains(&named) => Ok(named),
-        (Some(named), _) => Err(refusal(format!("{dir} has no entry of group {}", named.0))),
+        (Some(requested), _) if groups.contains(&requested) => Ok(requested),
+        (Some(requested), _) => Err(refusal(format!(
+            "{dir} has no entry of group {}",
+            requested.0
+        ))),
     }
 }
 
 /// The bytes of every record, in order.
-fn records(places: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
+fn records(locations: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>> {
     let mut files = BTreeMap::new();
     let mut records = Vec::new();
-    for place in places {
-        if !files.contains_key(&place.file) {
-            let whole = bytes::Bytes::from(fs::read(&place.file)?);
-            files.insert(place.file.clone(), whole);
+    for location in locations {
+        if !files.contains_key(&location.file) {
+            let contents = bytes::Bytes::from(fs::read(&location.file)?);
+            files.insert(location.file.clone(), contents);
         }
-        let (from, to) = (place.offset as usize, (place.offset + place.bytes) as usize);
-        records.push(files[&place.file].slice(from..to));
+        let (from, to) = (
+            location.offset as usize,
+            (location.offset + location.bytes) as usize,
+        );
+        records.push(files[&location.file].slice(from..to));
     }
     Ok(records)
 }
@@ -97,14 +107,14 @@ struct Search {
     protocol: Option<String>,
     records: Vec<bytes::Bytes>,
     index: Index,
-    found: Option<String>,
+    result: Option<String>,
     is_log: bool,
 }
 
 impl Visitor for Search {
     fn visit<A: Runnable>(&mut self) {
-        let is_named = self.protocol.as_ref().is_none_or(|name| name == A::NAME);
-        if self.is_log || !is_named || A::CONTRACT != Contract::ReplicatedLog {
+        let is_selected = self.protocol.as_ref().is_none_or(|name| name == A::NAME);
+        if self.is_log || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
             return;
         }
         let records = self.records.iter().cloned().map(A::Record::decode);
@@ -116,13 +126,13 @@ impl Visitor for Search {
             let records = self.records.iter().cloned().map(raft::Record::decode);
             let records: Vec<_> = records.filter_map(Result::ok).collect();
             let run = in_raft(&records, self.index);
-            self.found = run.and_then(|run| shown(run, self.index));
+            self.result = run.and_then(|run| format_entry(run, self.index));
             return;
         }
         let mut newest_first = records.iter().rev().filter_map(<A as Algorithm>::entries);
         // Slots are independent, so the newest record for the slot wins.
         let run = newest_first.find(|run| run.first() <= self.index && run.last() >= self.index);
-        self.found = run.and_then(|run| shown(run, self.index));
+        self.result = run.and_then(|run| format_entry(run, self.index));
     }
 }
 
@@ -131,7 +141,7 @@ fn in_raft(records: &[raft::Record], index: Index) -> Option<&Run> {
     // Each run with its last index that has not been overwritten.
     let mut log: Vec<(&Run, Index)> = Vec::new();
     let mut base = Index::ZERO;
-    let holds = |(run, last): &&(&Run, Index), index| run.first() <= index && *last >= index;
+    let contains = |(run, last): &&(&Run, Index), index| run.first() <= index && *last >= index;
     for record in records {
         match record {
             // An append truncates the log at its first index, even if the old log was longer.
@@ -153,7 +163,7 @@ fn in_raft(records: &[raft::Record], index: Index) -> Option<&Run> {
             // A leader's snapshot replaces a log that conflicts with it or ends before it.
             raft::Record::Snapshot { manifest } if manifest.index > base => {
                 base = manifest.index;
-                let last = log.iter().find(|run| holds(run, base));
+                let last = log.iter().find(|run| contains(run, base));
                 if last.is_none_or(|(run, _)| run.epoch() != manifest.epoch) {
                     log.clear();
                 }
@@ -161,12 +171,12 @@ fn in_raft(records: &[raft::Record], index: Index) -> Option<&Run> {
             _ => {}
         }
     }
-    let found = log.iter().find(|run| holds(run, index));
-    found.map(|(run, _)| *run)
+    let matching_run = log.iter().find(|run| contains(run, index));
+    matching_run.map(|(run, _)| *run)
 }
 
 /// Formats an entry.
-fn shown(run: &Run, index: Index) -> Option<String> {
+fn format_entry(run: &Run, index: Index) -> Option<String> {
     let payload = run.iter().nth((index.0 - run.first().0) as usize)?;
     let mut text = format!("entry {index}  epoch {}  ", run.epoch());
     let command = match run.kind() {
@@ -179,7 +189,7 @@ fn shown(run: &Run, index: Index) -> Option<String> {
     };
     let length = body.len();
     let _ = writeln!(text, "client {client}  call {sequence}  {length} bytes");
-    for (line, bytes) in body[..length.min(SHOWN)].chunks(16).enumerate() {
+    for (line, bytes) in body[..length.min(MAX_SHOWN_BYTES)].chunks(16).enumerate() {
         let hex: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let printable = |byte: &u8| match byte {
             b' '..=b'~' => char::from(*byte),
@@ -188,8 +198,8 @@ fn shown(run: &Run, index: Index) -> Option<String> {
         let letters: String = bytes.iter().map(printable).collect();
         let _ = writeln!(text, "{:08x}  {:47}  {letters}", line * 16, hex.join(" "));
     }
-    if length > SHOWN {
-        let _ = writeln!(text, "… and {} bytes more", length - SHOWN);
+    if length > MAX_SHOWN_BYTES {
+        let _ = writeln!(text, "… and {} bytes more", length - MAX_SHOWN_BYTES);
     }
     Some(text)
 }
@@ -244,8 +254,8 @@ mod tests {
         assert_eq!(valid(&other, 7), None);
         assert_eq!(valid(&other, 5), Some(Epoch::of_term(3)));
         assert_eq!(valid(&other, 4), Some(Epoch::of_term(1)));
-        for replaces in [snapshot(3, 100), snapshot(3, 6)] {
-            assert_eq!(valid(&replaces, 6), None);
+        for replacement in [snapshot(3, 100), snapshot(3, 6)] {
+            assert_eq!(valid(&replacement, 6), None);
         }
         // The snapshot record was rewritten after the entries before 101 were deleted.
         let records = [append(1, 101..=110), snapshot(1, 100)];

@@ -20,9 +20,9 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
     if let Some(index) = flags.entry {
         return entry::run::<R>(&flags.directory, flags.group, index);
     }
-    let found = inspect(&flags.directory).map_err(unread)?;
-    crate::output::show!("{}", shown(&found));
-    Ok(match found.problem {
+    let inspection = inspect(&flags.directory).map_err(unread)?;
+    crate::output::show!("{}", format_log(&inspection));
+    Ok(match inspection.problem {
         None => DONE,
         Some(problem) => {
             // A log that is in use, or that only a newer release can read, is not corrupt.
@@ -30,8 +30,11 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
                 OpenError::Locked { .. } => DONE,
                 _ => FAILED,
             };
-            let founding = Founding::read(&RealFileSystem, &flags.directory);
-            let algorithm = founding.ok().flatten().and_then(|it| it.protocol);
+            let bootstrap_record = Founding::read(&RealFileSystem, &flags.directory);
+            let algorithm = bootstrap_record
+                .ok()
+                .flatten()
+                .and_then(|record| record.protocol);
             let can_rejoin = !algorithm.is_some_and(|name| has_fixed_members::<R>(&name));
             let problem = advice(one_line(&problem.into()), can_rejoin);
             crate::output::eshowln!("problem: {problem}");
@@ -53,25 +56,25 @@ pub(crate) fn unread(error: OpenError) -> anyhow::Error {
 }
 
 /// Formats the contents of a log.
-fn shown(found: &Inspection) -> String {
+fn format_log(inspection: &Inspection) -> String {
     let mut text = format!(
         "{}\ncluster {}  node {}  disk {}  run {}\n",
-        found.dir.display(),
-        found.cluster,
-        found.node,
-        found.disk,
-        found.boot
+        inspection.dir.display(),
+        inspection.cluster,
+        inspection.node,
+        inspection.disk,
+        inspection.boot
     );
-    for segment in &found.segments {
+    for segment in &inspection.segments {
         text.push_str(&segment_shown(segment));
     }
-    if let Some(torn) = &found.torn {
+    if let Some(torn) = &inspection.torn {
         let _ = writeln!(
             text,
             "torn tail: {torn:?}; nothing in it was acknowledged, opening the log cuts it"
         );
     }
-    if found.problem.is_none() {
+    if inspection.problem.is_none() {
         text.push_str("whole: every segment and every record verifies\n");
     }
     text
@@ -106,9 +109,13 @@ fn segment_shown(segment: &SegmentReport) -> String {
             "  group {group}: records before {before} are not needed"
         );
     }
-    if let Some(flaw) = &segment.flaw {
-        let what = if flaw.sealed { "DAMAGE" } else { "torn" };
-        let _ = writeln!(text, "  {what} from byte {}: {}", flaw.offset, flaw.what);
+    if let Some(defect) = &segment.flaw {
+        let label = if defect.sealed { "DAMAGE" } else { "torn" };
+        let _ = writeln!(
+            text,
+            "  {label} from byte {}: {}",
+            defect.offset, defect.what
+        );
     }
     text
 }

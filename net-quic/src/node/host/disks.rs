@@ -41,7 +41,7 @@ pub(super) struct PeerDisks {
     directory: Option<DataDirectory>,
     state: RwLock<State>,
     /// Disk IDs that the operator has named. They take precedence for peers not seen yet.
-    named: Disks,
+    configured: Disks,
     /// Serializes writes to the directory.
     writing: Mutex<()>,
     /// The arguments of [`keep`](Self::keep) whose last write failed.
@@ -57,9 +57,12 @@ struct State {
 
 /// Replaces each [`UNKNOWN`] with the disk of that node's current connection. Returns whether any
 /// was replaced.
-fn resolve_unknown(founding: &mut Disks, connected: impl Fn(NodeId) -> Option<DiskId>) -> bool {
+fn resolve_unknown(
+    initial_disks: &mut Disks,
+    connected: impl Fn(NodeId) -> Option<DiskId>,
+) -> bool {
     let mut has_changed = false;
-    for (node, disk) in founding {
+    for (node, disk) in initial_disks {
         if *disk == UNKNOWN
             && let Some(now) = connected(*node)
         {
@@ -84,13 +87,18 @@ impl PeerDisks {
     /// If a file cannot be read.
     pub(super) fn read(groups: &DataDirectory) -> Result<Self, StartError> {
         let directory = groups.met();
-        let founding = Founding::read(&*directory.files, &directory.dir)?;
-        let first = founding.unwrap_or_default().disks;
-        let founding = directory.by_group()?.into_iter();
-        let founding = founding.map(|(group, file)| (group, file.disks)).collect();
+        let initial_disks = Founding::read(&*directory.files, &directory.dir)?;
+        let first = initial_disks.unwrap_or_default().disks;
+        let initial_disks = directory.by_group()?.into_iter();
+        let initial_disks = initial_disks
+            .map(|(group, file)| (group, file.disks))
+            .collect();
         Ok(Self {
             directory: Some(directory),
-            state: RwLock::new(State { first, founding }),
+            state: RwLock::new(State {
+                first,
+                founding: initial_disks,
+            }),
             ..Self::default()
         })
     }
@@ -102,29 +110,29 @@ impl PeerDisks {
 
     /// Sets the disk IDs that the operator has named.
     pub(super) fn name(&mut self, disks: &Disks) {
-        self.named.clone_from(disks);
+        self.configured.clone_from(disks);
     }
 
     /// Records the peers' current disks. Called on every new connection, and blocks on the disk if
     /// anything is new.
-    pub(super) fn learn(&self, met: &Disks, connected: impl Fn(NodeId) -> Option<DiskId>) {
+    pub(super) fn learn(&self, peer_disks: &Disks, connected: impl Fn(NodeId) -> Option<DiskId>) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        let mut settled = Vec::new();
-        for (group, founding) in &mut state.founding {
-            if resolve_unknown(founding, &connected) {
-                settled.push(*group);
+        let mut resolved_groups = Vec::new();
+        for (group, initial_disks) in &mut state.founding {
+            if resolve_unknown(initial_disks, &connected) {
+                resolved_groups.push(*group);
             }
         }
         let before = state.first.len();
-        for (node, disk) in met {
-            let first = *self.named.get(node).unwrap_or(disk);
+        for (node, disk) in peer_disks {
+            let first = *self.configured.get(node).unwrap_or(disk);
             state.first.entry(*node).or_insert(first);
         }
         let has_changed = state.first.len() > before;
         drop(state);
         let mut to_save = self.unsaved().clone();
         to_save.extend(has_changed.then_some(None));
-        to_save.extend(settled.into_iter().map(Some));
+        to_save.extend(resolved_groups.into_iter().map(Some));
         to_save.into_iter().for_each(|group| self.keep(group));
     }
 
@@ -140,7 +148,9 @@ impl PeerDisks {
     /// Persists the bootstrap disks of `group`, or with `None` each peer's first disk. Blocks on
     /// the disk.
     pub(super) fn keep(&self, group: Option<GroupId>) {
-        let Some(met) = &self.directory else { return };
+        let Some(disks_directory) = &self.directory else {
+            return;
+        };
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         // Read the state under the write mutex, so that the last write has the newest state.
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
@@ -149,16 +159,16 @@ impl PeerDisks {
             None => state.first.clone(),
         };
         drop(state);
-        let mut founding = Founding::default();
-        founding.disks = disks;
+        let mut bootstrap_record = Founding::default();
+        bootstrap_record.disks = disks;
         let attempt = || {
-            met.make()?;
+            disks_directory.make()?;
             let Some(group) = group else {
-                return write(&founding, met);
+                return write(&bootstrap_record, disks_directory);
             };
-            let directory = met.numbered(group);
+            let directory = disks_directory.numbered(group);
             directory.make()?;
-            write(&founding, &directory)
+            write(&bootstrap_record, &directory)
         };
         match attempt() {
             Ok(()) => drop(self.unsaved().remove(&group)),
@@ -175,16 +185,16 @@ impl PeerDisks {
         connected: impl Fn(NodeId) -> Option<DiskId>,
     ) -> Disks {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let named = initial_members.filter_map(|node| {
+        let named_disks = initial_members.filter_map(|node| {
             let first = state.first.get(&node).copied();
             // A named disk takes precedence, because a blank one may already be connected. It is
             // stored with the group, because the host stops reading named disks once group 0 has
             // been started.
-            let now = self.named.get(&node).copied();
+            let now = self.configured.get(&node).copied();
             let now = now.or_else(|| connected(node)).or(first.and(Some(UNKNOWN)));
             Some((node, now.filter(|_| now != first)?))
         });
-        named.collect()
+        named_disks.collect()
     }
 
     /// Registers the disks that [`founding`](Self::founding) returned at the group's bootstrap.
@@ -193,26 +203,26 @@ impl PeerDisks {
     pub(super) fn follow(
         &self,
         group: GroupId,
-        mut founding: Disks,
+        mut initial_disks: Disks,
         connected: impl Fn(NodeId) -> Option<DiskId>,
     ) -> bool {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         // Disks that were resolved earlier stay resolved.
         let before = state.founding.remove(&group).unwrap_or_default();
-        resolve_unknown(&mut founding, |node| before.get(&node).copied());
+        resolve_unknown(&mut initial_disks, |node| before.get(&node).copied());
         // Under the lock, so that `learn` handles any node that connects later.
-        let has_changed = resolve_unknown(&mut founding, connected);
-        state.founding.insert(group, founding);
+        let has_changed = resolve_unknown(&mut initial_disks, connected);
+        state.founding.insert(group, initial_disks);
         has_changed
     }
 
     /// The disk with which `node` bootstrapped `group`. `None` while it is unknown.
     pub(super) fn initial_disk(&self, group: GroupId, node: NodeId) -> Option<DiskId> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        let named = state.founding.get(&group);
-        let named = named.and_then(|disks| disks.get(&node));
-        let disk = named.or_else(|| state.first.get(&node));
-        let disk = disk.or_else(|| self.named.get(&node)).copied();
+        let named_disks = state.founding.get(&group);
+        let named_disks = named_disks.and_then(|disks| disks.get(&node));
+        let disk = named_disks.or_else(|| state.first.get(&node));
+        let disk = disk.or_else(|| self.configured.get(&node)).copied();
         disk.filter(|disk| *disk != UNKNOWN)
     }
 }
@@ -255,26 +265,26 @@ mod tests {
     }
 
     /// Connects node 3 with `disk`.
-    fn meet(met: &PeerDisks, disk: Option<DiskId>) {
-        met.learn(
+    fn connect(peer_disks: &PeerDisks, disk: Option<DiskId>) {
+        peer_disks.learn(
             &disk.map(|disk| (THREE, disk)).into_iter().collect(),
             |_| disk,
         );
     }
 
-    fn found(met: &PeerDisks, group: u32, connected: Option<DiskId>) {
-        let founding = met.founding([THREE].into_iter(), |_| connected);
-        met.follow(GroupId(group), founding, |_| connected);
+    fn bootstrap(peer_disks: &PeerDisks, group: u32, connected: Option<DiskId>) {
+        let initial_disks = peer_disks.founding([THREE].into_iter(), |_| connected);
+        peer_disks.follow(GroupId(group), initial_disks, |_| connected);
     }
 
     /// Whether the group accepts node 3 as the initial member with its old disk, and with its new
     /// one.
-    fn takes(met: &Arc<PeerDisks>, group: u32) -> [bool; 2] {
+    fn accepted_disks(peer_disks: &Arc<PeerDisks>, group: u32) -> [bool; 2] {
         [OLD, NEW].map(|now| {
             let disks = MemberDisks {
                 group: GroupId(group),
                 connected: Box::new(move |_| now),
-                met: Arc::clone(met),
+                met: Arc::clone(peer_disks),
                 growth: Arc::default(),
             };
             disks.bootstrap(THREE).is_none_or(|disk| now == Some(disk))
@@ -283,62 +293,69 @@ mod tests {
 
     #[test]
     fn a_group_knows_its_bootstrap_disks() {
-        let met = Arc::new(PeerDisks::default());
-        found(&met, 1, None);
-        assert_eq!(takes(&met, 1), [true, true], "they have not met");
-        meet(&met, OLD);
-        found(&met, 2, OLD);
-        meet(&met, NEW);
-        found(&met, 3, NEW);
-        let taken = [1, 2, 3].map(|group| takes(&met, group));
-        assert_eq!(taken, [[true, false], [true, false], [false, true]]);
+        let peer_disks = Arc::new(PeerDisks::default());
+        bootstrap(&peer_disks, 1, None);
+        assert_eq!(
+            accepted_disks(&peer_disks, 1),
+            [true, true],
+            "they have not met"
+        );
+        connect(&peer_disks, OLD);
+        bootstrap(&peer_disks, 2, OLD);
+        connect(&peer_disks, NEW);
+        bootstrap(&peer_disks, 3, NEW);
+        let accepted = [1, 2, 3].map(|group| accepted_disks(&peer_disks, group));
+        assert_eq!(accepted, [[true, false], [true, false], [false, true]]);
     }
 
     #[test]
     fn a_member_never_seen_has_the_disk_that_the_operator_named() {
-        let mut met = PeerDisks::default();
-        met.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
-        let met = Arc::new(met);
-        found(&met, 1, None);
-        assert_eq!(takes(&met, 1), [true, false]);
-        meet(&met, NEW);
-        found(&met, 2, NEW);
-        let taken = [1, 2].map(|group| takes(&met, group));
-        assert_eq!(taken, [[true, false]; 2]);
+        let mut peer_disks = PeerDisks::default();
+        peer_disks.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
+        let peer_disks = Arc::new(peer_disks);
+        bootstrap(&peer_disks, 1, None);
+        assert_eq!(accepted_disks(&peer_disks, 1), [true, false]);
+        connect(&peer_disks, NEW);
+        bootstrap(&peer_disks, 2, NEW);
+        let accepted = [1, 2].map(|group| accepted_disks(&peer_disks, group));
+        assert_eq!(accepted, [[true, false]; 2]);
     }
 
     /// A host reads the named disks only until it has started group 0.
     #[test]
     fn a_group_keeps_the_disk_that_an_operator_has_named() {
-        let mut met = PeerDisks::default();
-        met.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
-        let kept = met.founding([THREE].into_iter(), |_| None);
+        let mut peer_disks = PeerDisks::default();
+        peer_disks.name(&OLD.map(|disk| (THREE, disk)).into_iter().collect());
+        let initial_disks = peer_disks.founding([THREE].into_iter(), |_| None);
         let restarted = Arc::new(PeerDisks::default());
-        restarted.follow(GroupId(1), kept, |_| None);
-        meet(&restarted, NEW);
-        assert_eq!(takes(&restarted, 1), [true, false]);
+        restarted.follow(GroupId(1), initial_disks, |_| None);
+        connect(&restarted, NEW);
+        assert_eq!(accepted_disks(&restarted, 1), [true, false]);
     }
 
     /// The disk may have been replaced while the node was offline.
     #[test]
     fn a_member_offline_at_bootstrap_has_the_disk_with_which_it_returns() {
-        for back in [OLD, NEW] {
+        for returning_disk in [OLD, NEW] {
             let temp = TempDir::new().unwrap();
             let groups = directory(&temp);
-            let met = read(&groups);
-            meet(&met, OLD);
-            found(&met, 1, None);
-            assert_eq!(takes(&met, 1), [true, true]);
+            let peer_disks = read(&groups);
+            connect(&peer_disks, OLD);
+            bootstrap(&peer_disks, 1, None);
+            assert_eq!(accepted_disks(&peer_disks, 1), [true, true]);
             // A different node connects.
-            met.learn(&[(THREE, DiskId(7))].into(), |_| None);
-            assert_eq!(takes(&met, 1), [true, true]);
-            meet(&met, back);
+            peer_disks.learn(&[(THREE, DiskId(7))].into(), |_| None);
+            assert_eq!(accepted_disks(&peer_disks, 1), [true, true]);
+            connect(&peer_disks, returning_disk);
             // After a restart of the replica, and of the host.
-            for met in [Arc::clone(&met), read(&groups)] {
-                meet(&met, NEW);
+            for peer_disks in [Arc::clone(&peer_disks), read(&groups)] {
+                connect(&peer_disks, NEW);
                 // The group's own file still has the placeholder.
-                met.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| NEW);
-                assert_eq!(takes(&met, 1), [back == OLD, back == NEW]);
+                peer_disks.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| NEW);
+                assert_eq!(
+                    accepted_disks(&peer_disks, 1),
+                    [returning_disk == OLD, returning_disk == NEW]
+                );
             }
         }
     }
@@ -347,14 +364,14 @@ mod tests {
     fn the_disk_of_a_member_that_returns_before_the_group_starts_is_recorded() {
         let temp = TempDir::new().unwrap();
         let groups = directory(&temp);
-        let starts = |met: &PeerDisks, connected: Option<DiskId>| {
-            met.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| connected)
+        let starts = |peer_disks: &PeerDisks, connected: Option<DiskId>| {
+            peer_disks.follow(GroupId(1), [(THREE, UNKNOWN)].into(), |_| connected)
         };
-        let met = read(&groups);
-        assert!(starts(&met, OLD));
-        met.keep(Some(GroupId(1)));
-        let met = read(&groups);
-        assert!(!starts(&met, NEW), "it is known");
-        assert_eq!(takes(&met, 1), [true, false]);
+        let peer_disks = read(&groups);
+        assert!(starts(&peer_disks, OLD));
+        peer_disks.keep(Some(GroupId(1)));
+        let peer_disks = read(&groups);
+        assert!(!starts(&peer_disks, NEW), "it is known");
+        assert_eq!(accepted_disks(&peer_disks, 1), [true, false]);
     }
 }

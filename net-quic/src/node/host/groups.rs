@@ -93,7 +93,7 @@ impl Control {
             match unconstrained(watch.changed()).now_or_never() {
                 // Skip a status that was published earlier.
                 Some(true) => {}
-                ended => return ended.is_some(),
+                result => return result.is_some(),
             }
         }
     }
@@ -167,8 +167,8 @@ impl Groups {
     }
 
     /// Updates the entry of one group, and wakes the tasks in [`wait`](Self::wait).
-    pub(super) fn change<T>(&self, group: GroupId, how: impl FnOnce(&mut Entry) -> T) -> T {
-        let changed = how(self.lock().entry(group).or_default());
+    pub(super) fn change<T>(&self, group: GroupId, update: impl FnOnce(&mut Entry) -> T) -> T {
+        let changed = update(self.lock().entry(group).or_default());
         self.changes.send_replace(());
         changed
     }
@@ -213,10 +213,10 @@ impl Groups {
         running.collect()
     }
 
-    /// Waits until the predicate `holds`.
-    pub(super) async fn wait(&self, holds: impl Fn(&BTreeMap<GroupId, Entry>) -> bool) {
+    /// Waits until `condition` holds.
+    pub(super) async fn wait(&self, condition: impl Fn(&BTreeMap<GroupId, Entry>) -> bool) {
         let mut changes = self.changes.subscribe();
-        while !holds(&self.lock()) {
+        while !condition(&self.lock()) {
             // The sender is borrowed, so the channel is open.
             let _ = changes.changed().await;
         }
@@ -278,8 +278,8 @@ impl CopyGuard {
     }
 
     /// Updates the group's entry.
-    pub(super) fn change<T>(&self, how: impl FnOnce(&mut Entry) -> T) -> T {
-        self.groups.change(self.group, how)
+    pub(super) fn change<T>(&self, update: impl FnOnce(&mut Entry) -> T) -> T {
+        self.groups.change(self.group, update)
     }
 }
 
@@ -296,7 +296,7 @@ impl Drop for CopyGuard {
 pub(super) struct Changing {
     groups: Arc<Groups>,
     group: GroupId,
-    becomes: GroupState,
+    next_state: GroupState,
 }
 
 impl Changing {
@@ -305,7 +305,7 @@ impl Changing {
         Self {
             groups: Arc::clone(groups),
             group,
-            becomes: GroupState::Stopped,
+            next_state: GroupState::Stopped,
         }
     }
 
@@ -314,20 +314,20 @@ impl Changing {
     }
 
     /// Updates the group's entry.
-    pub(super) fn change<T>(&self, how: impl FnOnce(&mut Entry) -> T) -> T {
-        self.groups.change(self.group, how)
+    pub(super) fn change<T>(&self, update: impl FnOnce(&mut Entry) -> T) -> T {
+        self.groups.change(self.group, update)
     }
 
     /// Marks the replica as running, and releases the guard.
     pub(super) fn runs(mut self) {
-        self.becomes = GroupState::Running;
+        self.next_state = GroupState::Running;
     }
 }
 
 impl Drop for Changing {
     fn drop(&mut self) {
-        let becomes = mem::replace(&mut self.becomes, GroupState::Stopped);
-        self.change(|entry| entry.state = becomes);
+        let next_state = mem::replace(&mut self.next_state, GroupState::Stopped);
+        self.change(|entry| entry.state = next_state);
     }
 }
 
@@ -339,14 +339,14 @@ mod tests {
     #[test]
     fn a_host_that_shuts_down_waits_for_no_records_that_are_still_being_read() {
         let groups = Arc::new(Groups::new(BTreeMap::new()));
-        let [one, two] =
+        let [first, two] =
             [1, 2].map(|group| CopyGuard::begin(&groups, GroupId(group)).expect("it is free"));
-        assert!(one.writes());
+        assert!(first.writes());
         groups.close();
         assert!(!two.writes());
         assert_eq!(groups.being_written(), [GroupId(1)]);
         assert!(CopyGuard::begin(&groups, GroupId(3)).is_none());
-        drop((one, two));
+        drop((first, two));
         assert_eq!(groups.being_written(), []);
     }
 }

@@ -135,11 +135,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ReplicaIdentity {
-    /// `own` has the [`identity`] of a replica whose predecessors wrote up to `removed`.
-    pub(super) fn new(node: NodeId, own: OwnDisk, removed: Lsn, disks: MemberDisks) -> Self {
+    /// `own_disk` has the [`identity`] of a replica whose predecessors wrote up to `removed`.
+    pub(super) fn new(node: NodeId, own_disk: OwnDisk, removed: Lsn, disks: MemberDisks) -> Self {
         Self {
             node,
-            own,
+            own: own_disk,
             removed,
             source: OnceLock::new(),
             disks,
@@ -159,15 +159,15 @@ impl ReplicaIdentity {
         let _ = (self.source).set(rosters.map_or(Source::Service(group), Source::Rosters));
     }
 
-    fn with_rosters<T>(&self, with: impl FnOnce(Option<&[Roster]>) -> T) -> T {
+    fn with_rosters<T>(&self, read: impl FnOnce(Option<&[Roster]>) -> T) -> T {
         match self.source.get() {
-            Some(Source::Rosters(rosters)) => with(Some(&rosters.borrow())),
+            Some(Source::Rosters(rosters)) => read(Some(&rosters.borrow())),
             Some(Source::Service(group)) => {
                 let roster = |group: &Group| [Roster::of_group(group, self.node, self.own)];
                 let rosters = group.borrow().as_deref().map(roster);
-                with(rosters.as_ref().map(|rosters| &rosters[..]))
+                read(rosters.as_ref().map(|rosters| &rosters[..]))
             }
-            None => with(None),
+            None => read(None),
         }
     }
 
@@ -186,15 +186,15 @@ impl ReplicaIdentity {
 
     /// The replica for which a message to `node` is meant.
     fn receiver(&self, node: NodeId) -> Name {
-        let Some((listed, committed)) = self.listed(node) else {
+        let Some((listed_disk, committed)) = self.listed(node) else {
             return Name::UNNAMED;
         };
         // A replica that was added after this roster would reject the outdated identity in it.
         let is_later =
-            |claim: &Claim| claim.disk != listed && claim.standing.listed_at() > committed;
+            |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > committed;
         match locked(&self.accepted).get(&node).is_some_and(is_later) {
             true => Name::UNNAMED,
-            false => Name::of(listed),
+            false => Name::of(listed_disk),
         }
     }
 
@@ -243,9 +243,9 @@ impl ReplicaIdentity {
         }
         if !self.is_meant(to) {
             if !self.own.is_initial() {
-                let why = "dropping messages meant for another replica: the group has to add this one under \
+                let reason = "dropping messages meant for another replica: the group has to add this one under \
                  its disk ID";
-                self.warn(self.node, self.own.id(), why);
+                self.warn(self.node, self.own.id(), reason);
             }
             return false;
         }
@@ -264,9 +264,9 @@ impl ReplicaIdentity {
         // restart it claims no index until it has heard from a leader.
         match self
             .listed(node)
-            .filter(|(listed, _)| is_same_device(*listed, disk))
+            .filter(|(listed_disk, _)| is_same_device(*listed_disk, disk))
         {
-            Some((listed, _)) => sender.removed.0 > (listed.0 ^ disk.0) as u64,
+            Some((listed_disk, _)) => sender.removed.0 > (listed_disk.0 ^ disk.0) as u64,
             None => {
                 self.warn(node, claim.disk, describe_rejection(rejection, &claim));
                 false
@@ -275,9 +275,9 @@ impl ReplicaIdentity {
     }
 
     /// Warns once about each replica.
-    fn warn(&self, node: NodeId, disk: DiskId, why: &str) {
+    fn warn(&self, node: NodeId, disk: DiskId, reason: &str) {
         if self.should_warn(node, disk) {
-            tracing::warn!(group = self.disks.group.0, %node, %disk, "{why}");
+            tracing::warn!(group = self.disks.group.0, %node, %disk, "{reason}");
         }
     }
 
@@ -287,7 +287,7 @@ impl ReplicaIdentity {
 }
 
 /// A message with the identities of its receiver and its sender.
-pub(super) struct Addressed<M> {
+pub(super) struct AddressedMessage<M> {
     to: Name,
     sender: Sender,
     /// A decode error in one group, for example from a peer that runs another protocol, must not
@@ -295,7 +295,7 @@ pub(super) struct Addressed<M> {
     message: Result<M, DecodeError>,
 }
 
-impl<M> Addressed<M> {
+impl<M> AddressedMessage<M> {
     /// Encodes both identities, and returns the message. Only received ones can hold an error.
     fn put_header(&self, out: &mut Vec<u8>) -> Option<&M> {
         out.extend_from_slice(&self.to.device.to_le_bytes());
@@ -305,7 +305,7 @@ impl<M> Addressed<M> {
     }
 }
 
-impl<M: Wire> Wire for Addressed<M> {
+impl<M: Wire> Wire for AddressedMessage<M> {
     const VERSION: u8 = M::VERSION;
     const KINDS: &'static [&'static str] = M::KINDS;
 
@@ -353,13 +353,13 @@ impl<M: Wire> Wire for Addressed<M> {
 
 /// Sends a replica's messages, adding both identities.
 pub(super) struct AddressedPeers<M> {
-    pub(super) peers: HostPeers<Addressed<M>>,
+    pub(super) peers: HostPeers<AddressedMessage<M>>,
     pub(super) identity: Arc<ReplicaIdentity>,
 }
 
 impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        let addressed = Addressed {
+        let addressed = AddressedMessage {
             to: self.identity.receiver(to),
             sender: self.identity.sender(),
             message: Ok(message),
@@ -391,9 +391,9 @@ impl<M> Clone for AddressedInbox<M> {
     }
 }
 
-impl<M: Wire + Send + 'static> Inbound<Addressed<M>> for AddressedInbox<M> {
-    async fn receive(&self, node: NodeId, addressed: Addressed<M>, bytes: usize) {
-        let Addressed {
+impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M> {
+    async fn receive(&self, node: NodeId, addressed: AddressedMessage<M>, bytes: usize) {
+        let AddressedMessage {
             to,
             sender,
             message,
@@ -404,9 +404,9 @@ impl<M: Wire + Send + 'static> Inbound<Addressed<M>> for AddressedInbox<M> {
             }
             Ok(_) => {}
             Err(error) => {
-                let why = format!("cannot decode a message: {error}");
+                let reason = format!("cannot decode a message: {error}");
                 let disk = (self.identity.disks.connected)(node);
-                self.identity.warn(node, disk.unwrap_or_default(), &why);
+                self.identity.warn(node, disk.unwrap_or_default(), &reason);
             }
         }
     }

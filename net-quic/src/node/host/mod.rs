@@ -262,15 +262,15 @@ impl Host {
         transfer_leadership(&inner.node_context.endpoint, handles.collect()).await;
         running.iter().for_each(|control| (control.stop)());
         let in_use = [GroupState::Running, GroupState::Changing];
-        let ended = inner.groups.wait(|all| {
+        let all_stopped = inner.groups.wait(|all| {
             let mut all = all.values();
             !all.any(|entry| in_use.contains(&entry.state) || entry.is_being_written)
         });
-        if timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {
+        if timeout(SHUTDOWN_TIMEOUT, all_stopped).await.is_err() {
             let [running, changing] = in_use.map(|state| {
-                let late = self.groups().into_iter();
-                let late = late.filter(|hosted| hosted.state == state);
-                late.map(|hosted| hosted.group.0).collect::<Vec<_>>()
+                let unfinished = self.groups().into_iter();
+                let unfinished = unfinished.filter(|hosted| hosted.state == state);
+                unfinished.map(|hosted| hosted.group.0).collect::<Vec<_>>()
             });
             if !running.is_empty() {
                 tracing::error!("the applications of groups {running:?} do not return");
@@ -324,7 +324,7 @@ impl Inner {
                 }
                 .to_owned(),
                 why: match &hosted.state {
-                    GroupState::Failed(why) => Some(why.clone()),
+                    GroupState::Failed(reason) => Some(reason.clone()),
                     _ => None,
                 },
                 algorithm: hosted.protocol.clone(),

@@ -9,7 +9,9 @@ impl Inner {
         let replicas = self.groups.status_source().into_iter();
         Observation {
             common: Some((&self.node_context).into()),
-            replicas: replicas.map(|(group, one)| (Some(group), one)).collect(),
+            replicas: replicas
+                .map(|(group, observed)| (Some(group), observed))
+                .collect(),
             groups: self.groups.list(),
             syncs: self.disk.syncs(),
         }
@@ -33,7 +35,7 @@ impl Host {
         let node_context = &self.inner.node_context;
         // The server must not keep the host alive, or its disk would stay open.
         let inner = Arc::downgrade(&self.inner);
-        let look = move || {
+        let observe = move || {
             inner
                 .upgrade()
                 .map_or_else(Observation::default, |i| i.observation())
@@ -41,7 +43,7 @@ impl Host {
         monitor::serve(
             &node_context.endpoint,
             listener,
-            look,
+            observe,
             node_context.durations.clone(),
         );
         Ok(address)

@@ -12,10 +12,10 @@ impl OpenDisk {
         Self(Arc::new(RwLock::new(Some(disk))))
     }
 
-    /// Calls `ask` and keeps the disk open meanwhile. Returns `None` after shutdown.
-    pub(super) fn with<T>(&self, ask: impl FnOnce(&SharedDisk) -> T) -> Option<T> {
+    /// Calls `access` and keeps the disk open meanwhile. Returns `None` after shutdown.
+    pub(super) fn with<T>(&self, access: impl FnOnce(&SharedDisk) -> T) -> Option<T> {
         let disk = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        disk.as_ref().map(ask)
+        disk.as_ref().map(access)
     }
 
     /// The number of syncs. `None` for an in-memory disk, and after shutdown.

@@ -77,14 +77,14 @@ impl Metadata {
             }
         };
         match root.of_group_zero() {
-            Some(founding) => drop(groups.insert(GROUP, founding)),
+            Some(bootstrap_record) => drop(groups.insert(GROUP, bootstrap_record)),
             // Until group 0 is first started, the file may hold disk IDs that the operator has
             // named for the cluster's initial members.
             None => peer_disks.name(root.disks()),
         }
-        let named = root.known().into_keys().collect();
+        let named_nodes = root.known().into_keys().collect();
         Ok(Self {
-            confirmations: Confirmations::open(directory, logged.is_empty(), named)?,
+            confirmations: Confirmations::open(directory, logged.is_empty(), named_nodes)?,
             root: Some(root),
             peers,
             groups,
@@ -110,19 +110,19 @@ fn check_dedicated(
 }
 
 impl Host {
-    /// Opens the log and binds the socket. With an `only` replica, the host is dedicated to it.
+    /// Opens the log and binds the socket. With a `sole_replica`, the host is dedicated to it.
     /// The caller still has to [`connect`](Self::connect) the host.
     ///
     /// Boxed, so that it is not compiled again in every crate that starts a node.
     pub(in crate::node) fn open(
         settings: HostSettings,
-        only: Option<&ReplicaPlan>,
+        sole_replica: Option<&ReplicaPlan>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         // All nodes of a group that may quiesce are monitored, so those without a replica of it
         // send liveness probes too.
-        let has_liveness_probes = only.is_none_or(|plan| plan.may_quiesce);
-        let only = only.map(|plan| plan.expected.clone());
-        Box::pin(open(settings, only, has_liveness_probes))
+        let has_liveness_probes = sole_replica.is_none_or(|plan| plan.may_quiesce);
+        let sole_replica = sole_replica.map(|plan| plan.expected.clone());
+        Box::pin(open(settings, sole_replica, has_liveness_probes))
     }
 
     /// Starts accepting connections, and dials the other nodes at these addresses.
@@ -138,18 +138,18 @@ impl Host {
 
 async fn open(
     settings: HostSettings,
-    only: Option<ExpectedBootstrap>,
+    sole_replica: Option<ExpectedBootstrap>,
     has_liveness_probes: bool,
 ) -> Result<Host, StartError> {
     let (cluster, node, durability) = (settings.cluster, settings.node, settings.durability);
-    let tenancy = match only {
+    let tenancy = match sole_replica {
         Some(_) => Tenancy::Dedicated,
         None => Tenancy::Shared,
     };
     let address = settings.listen.or(settings.nodes.get(&node).copied());
     let address = address.ok_or(StartError::Members { node, source: None })?;
     let directory = DataDirectory::of(&durability, &settings.files);
-    if let Some((directory, expected)) = directory.clone().zip(only) {
+    if let Some((directory, expected)) = directory.clone().zip(sole_replica) {
         // Check before opening the log, which advances the boot number.
         run_blocking(move || check_dedicated(directory, &expected)).await?;
     }
@@ -244,26 +244,30 @@ fn start_shared_tasks(inner: &Arc<Inner>, peers: Option<BootstrapFile>) {
 fn entries(
     disk: &SharedDisk,
     mut records: BTreeMap<GroupId, GroupRecords>,
-    lasts: &BTreeMap<GroupId, Lsn>,
-    mut found: SortedMap<GroupId, Founding>,
+    last_lsns: &BTreeMap<GroupId, Lsn>,
+    mut records_by_group: SortedMap<GroupId, Founding>,
 ) -> BTreeMap<GroupId, Entry> {
-    let groups: BTreeSet<_> = lasts.keys().chain(found.keys()).copied().collect();
+    let groups: BTreeSet<_> = last_lsns
+        .keys()
+        .chain(records_by_group.keys())
+        .copied()
+        .collect();
     let entry = |group: GroupId| {
-        let founding = found.remove(&group).unwrap_or_default();
-        let last = lasts.get(&group).copied().unwrap_or_default();
+        let bootstrap_record = records_by_group.remove(&group).unwrap_or_default();
+        let last = last_lsns.get(&group).copied().unwrap_or_default();
         let records = records.remove(&group).unwrap_or_default();
         if records
             .first()
-            .is_some_and(|first| first <= founding.removed)
+            .is_some_and(|first| first <= bootstrap_record.removed)
         {
-            disk.release(group, founding.removed.next());
+            disk.release(group, bootstrap_record.removed.next());
         }
         let entry = Entry {
-            initial_members: initial_members(&founding),
-            protocol: founding.protocol,
+            initial_members: initial_members(&bootstrap_record),
+            protocol: bootstrap_record.protocol,
             records: records.into_memory(),
             last,
-            removed: founding.removed,
+            removed: bootstrap_record.removed,
             ..Entry::default()
         };
         (group, entry)

@@ -58,7 +58,7 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn new(directory: DataDirectory, durability: &Durability) -> Self {
-        let wanted = match durability {
+        let segment_bytes = match durability {
             Durability::Fsync { options, .. } => options.segment_bytes,
             Durability::Memory => 0,
         };
@@ -66,7 +66,8 @@ impl Log {
         let capacity = directory.files.capacity(&directory.dir).ok().flatten();
         Self {
             directory,
-            segment_bytes: capacity.map_or(wanted, |capacity| wanted.min(capacity / 64)),
+            segment_bytes: capacity
+                .map_or(segment_bytes, |capacity| segment_bytes.min(capacity / 64)),
         }
     }
 
@@ -80,47 +81,47 @@ impl Log {
 impl Reclaimer {
     pub(super) async fn run(self) {
         let mut held_since = SortedMap::new();
-        let mut copying: Option<oneshot::Receiver<()>> = None;
+        let mut copy_done: Option<oneshot::Receiver<()>> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let Some(held) = self.ask_replicas() else {
+            let Some(blocking_groups) = self.request_release() else {
                 return;
             };
             // A group that no longer pins the log starts its delay afresh the next time.
-            held_since.retain(|group, _| held.contains_key(group));
+            held_since.retain(|group, _| blocking_groups.contains_key(group));
             let mut due = Vec::new();
-            for (group, bytes) in held {
+            for (group, bytes) in blocking_groups {
                 let since = held_since.entry(group).or_insert_with(Instant::now);
                 if since.elapsed() >= COPY_DELAY {
                     due.push((group, bytes));
                 }
             }
             // Reading a long log is slow, so keep asking the running replicas meanwhile.
-            if copying
+            if copy_done
                 .as_mut()
                 .is_none_or(|done| done.try_recv() != Err(TryRecvError::Empty))
             {
-                copying = self.start_copying(due);
+                copy_done = self.start_copying(due);
             }
         }
     }
 
     /// Asks the running replicas to release old records. Returns the stopped groups whose records
     /// should be copied, each with a lower bound on their size, or `None` after shutdown.
-    fn ask_replicas(&self) -> Option<SortedMap<GroupId, usize>> {
+    fn request_release(&self) -> Option<SortedMap<GroupId, usize>> {
         self.disk.with(|disk| {
             disk.reclaim();
             let Some(log) = &self.log else {
                 return SortedMap::new();
             };
-            let mut held = self.groups.stopped();
+            let mut blocking_groups = self.groups.stopped();
             // Records that a full disk has not written yet cannot be read back.
-            held.retain(|(group, _)| disk.is_held_by(*group) && disk.is_written(*group));
-            if !held.is_empty() {
+            blocking_groups.retain(|(group, _)| disk.is_held_by(*group) && disk.is_written(*group));
+            if !blocking_groups.is_empty() {
                 let (length, free) = (disk.length(), log.free());
-                held.retain(|(_, bytes)| is_due(*bytes, length, free));
+                blocking_groups.retain(|(_, bytes)| is_due(*bytes, length, free));
             }
-            held.into_iter().collect()
+            blocking_groups.into_iter().collect()
         })
     }
 
@@ -181,23 +182,23 @@ impl Reclaimer {
         if !unread.is_empty() {
             let DataDirectory { files, dir } = &log.directory;
             match read_short_groups(&**files, dir, &unread, bytes_max) {
-                Ok(found) => read = found,
-                Err(why) => error = Some(why.to_string()),
+                Ok(group_records) => read = group_records,
+                Err(reason) => error = Some(reason.to_string()),
             }
         }
         for copy_guard in copy_guard {
             let group = copy_guard.group();
-            let found = read.remove(&group).flatten();
+            let group_records = read.remove(&group).flatten();
             let copied = match &error {
-                Some(why) if unread.contains_key(&group) => Err(why.clone()),
-                _ => self.copy(log, &copy_guard, found, bytes_max),
+                Some(reason) if unread.contains_key(&group) => Err(reason.clone()),
+                _ => self.copy(log, &copy_guard, group_records, bytes_max),
             };
             // After shutdown the directory may be gone, which is not worth reporting.
-            if let Err(why) = copied
+            if let Err(reason) = copied
                 && !self.groups.is_closing()
             {
                 copy_guard.change(|entry| entry.bytes = None);
-                self.report(group, &why);
+                self.report(group, &reason);
             }
         }
     }
@@ -212,8 +213,8 @@ impl Reclaimer {
         bytes_max: usize,
     ) -> Result<(), String> {
         let group = copy_guard.group();
-        let look = |entry: &mut Entry| (entry.records.clone(), entry.last, entry.removed);
-        let (in_memory, last, removed) = copy_guard.change(look);
+        let read_entry = |entry: &mut Entry| (entry.records.clone(), entry.last, entry.removed);
+        let (in_memory, last, removed) = copy_guard.change(read_entry);
         let is_in_memory = in_memory.is_some();
         let Some(mut records) = in_memory.or(read) else {
             if bytes_max >= COPY_BYTES_MAX {
@@ -272,20 +273,20 @@ impl Reclaimer {
     /// The LSN of the last record of the group's removed replicas, according to its `founding`
     /// file.
     fn removed(&self, log: &Log, group: GroupId) -> Result<Lsn, String> {
-        let founding = log.directory.group(group).founding(group, true);
-        let founding = founding.map_err(|why| why.to_string())?;
-        Ok(founding.removed)
+        let bootstrap_record = log.directory.group(group).founding(group, true);
+        let bootstrap_record = bootstrap_record.map_err(|error| error.to_string())?;
+        Ok(bootstrap_record.removed)
     }
 
     /// Logs once that the group keeps the WAL from being truncated.
-    fn report(&self, group: GroupId, why: &str) {
+    fn report(&self, group: GroupId, reason: &str) {
         let reported = |entry: &mut Entry| mem::replace(&mut entry.is_reported, true);
         if !self.groups.change(group, reported) {
             tracing::error!(
                 group = group.0,
                 "this group is not running here and keeps the log from being truncated, so the \
                  disk will fill and stop all groups: start the group, or remove it with \
-                 `Host::remove` ({why})"
+                 `Host::remove` ({reason})"
             );
         }
     }
@@ -296,8 +297,8 @@ const NO_ROOM: &str = "the disk has no room for a copy of its records";
 
 /// Whether to copy `bytes` of records now, given the log's `length` and the `free` disk space.
 fn is_due(bytes: usize, length: Option<u64>, free: Option<u64>) -> bool {
-    let enough = LOG_TO_COPY_RATIO.saturating_mul(bytes as u64);
-    length.is_none_or(|length| length >= enough) || free.is_some_and(|free| free < enough)
+    let threshold = LOG_TO_COPY_RATIO.saturating_mul(bytes as u64);
+    length.is_none_or(|length| length >= threshold) || free.is_some_and(|free| free < threshold)
 }
 
 /// Whether the log can take `bytes` without waiting. Large records may need a new segment, and if
@@ -340,9 +341,9 @@ mod tests {
     fn long_records_need_room_for_a_segment_and_short_ones_none() {
         assert!(has_room(SMALL_COPY_BYTES, Some(0), 1 << 20));
         let long = SMALL_COPY_BYTES + 1;
-        let enough = (1 << 20) + long as u64;
-        assert!(has_room(long, Some(enough), 1 << 20) && has_room(long, None, 1 << 20));
-        assert!(!has_room(long, Some(enough - 1), 1 << 20));
+        let threshold = (1 << 20) + long as u64;
+        assert!(has_room(long, Some(threshold), 1 << 20) && has_room(long, None, 1 << 20));
+        assert!(!has_room(long, Some(threshold - 1), 1 << 20));
     }
 
     #[test]

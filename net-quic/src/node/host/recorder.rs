@@ -20,11 +20,11 @@ struct Recorder {
 /// Adds the disk of each peer that connects to `registry`, where it is enforced immediately, and to
 /// `file`. An in-memory node has no file.
 pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<BootstrapFile>) {
-    let (mut seen, connected) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
+    let (mut peer_disks, connected) = (endpoint.peer_disks(), endpoint.weak_connected_disks());
     let Some(file) = file else {
         return endpoint.spawn(async move {
-            while seen.changed().await.is_ok() {
-                let disks = seen.borrow_and_update().clone();
+            while peer_disks.changed().await.is_ok() {
+                let disks = peer_disks.borrow_and_update().clone();
                 registry.learn(&disks, &connected);
             }
         });
@@ -40,13 +40,13 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
     let bootstrap = Arc::clone(endpoint.bootstrap());
     endpoint.spawn(async move {
         loop {
-            match timeout(RETRY_INTERVAL, seen.changed()).await {
+            match timeout(RETRY_INTERVAL, peer_disks.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return,
                 Err(_) if recorder.has_failed_write || recorder.registry.has_unsaved() => {}
                 Err(_) => continue,
             }
-            let (writers, disks) = (Arc::clone(&writers), seen.borrow_and_update().clone());
+            let (writers, disks) = (Arc::clone(&writers), peer_disks.borrow_and_update().clone());
             let written = platform::spawn_blocking(move || {
                 // The endpoint may have shut down while this closure was queued. Another node may
                 // own the directory by now.

@@ -48,7 +48,7 @@ impl Host {
             }
             inner.groups.wait_for_end(group).await;
         }
-        let changing = Changing::new(&inner.groups, group);
+        let guard = Changing::new(&inner.groups, group);
         let is_written = inner.disk.with(|disk| disk.is_written(group));
         if !is_written.ok_or(StartError::ShuttingDown { group })? {
             return Err(StartError::Unwritten { group });
@@ -58,20 +58,20 @@ impl Host {
             .as_ref()
             .map(|directory| directory.group(group));
         let disk = inner.disk.clone();
-        run_blocking(move || delete_replica(changing, disk, directory)).await
+        run_blocking(move || delete_replica(guard, disk, directory)).await
     }
 }
 
 /// Deletes a group's data. Blocks on the disk.
 ///
-/// `changing` is the first parameter so that it is dropped last: shutdown waits for the guard and
+/// `guard` is the first parameter so that it is dropped last: shutdown waits for the guard and
 /// then closes the disk.
 fn delete_replica(
-    changing: Changing,
+    guard: Changing,
     disk: OpenDisk,
     directory: Option<DataDirectory>,
 ) -> Result<(), StartError> {
-    let (last, transfers) = changing.change(|entry| (entry.last, entry.transfers.clone()));
+    let (last, transfers) = guard.change(|entry| (entry.last, entry.transfers.clone()));
     if let Some(directory) = &directory {
         // A snapshot write that is still in flight would recreate files after the deletion.
         if let Some(transfers) = transfers {
@@ -81,8 +81,8 @@ fn delete_replica(
     }
     // The `founding` file already marks the records as void, so it is safe if a crash undoes this
     // release or the host has shut down.
-    disk.with(|disk| disk.release(changing.group(), last.next()));
-    changing.change(|entry| {
+    disk.with(|disk| disk.release(guard.group(), last.next()));
+    guard.change(|entry| {
         *entry = Entry {
             state: GroupState::Changing,
             last,

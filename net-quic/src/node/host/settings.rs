@@ -98,10 +98,10 @@ pub struct ReplicaSettings<A: Runnable> {
 impl<A: Runnable> ReplicaSettings<A> {
     /// Creates default settings for an initial member.
     #[must_use]
-    pub fn new(group: GroupId, founders: impl IntoIterator<Item = NodeId>) -> Self {
+    pub fn new(group: GroupId, initial_members: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             group,
-            founders: founders.into_iter().collect(),
+            founders: initial_members.into_iter().collect(),
             joins: false,
             protocol: A::Options::default(),
             runtime: runtime::Options {
@@ -115,10 +115,10 @@ impl<A: Runnable> ReplicaSettings<A> {
 
     /// Creates default settings for a replica that is added after bootstrap.
     #[must_use]
-    pub fn joining(group: GroupId, founders: impl IntoIterator<Item = NodeId>) -> Self {
+    pub fn joining(group: GroupId, initial_members: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
             joins: true,
-            ..Self::new(group, founders)
+            ..Self::new(group, initial_members)
         }
     }
 }

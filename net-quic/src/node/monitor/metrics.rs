@@ -83,14 +83,14 @@ struct Page {
     group: Option<GroupId>,
 }
 
-type Labelled = (Labels, Number);
+type LabelledValue = (Labels, Number);
 
 impl Page {
     fn add(
         &mut self,
         kind: MetricType,
         (name, help): (&'static str, &'static str),
-        samples: impl IntoIterator<Item = Labelled>,
+        samples: impl IntoIterator<Item = LabelledValue>,
     ) {
         let group = self
             .group
@@ -99,8 +99,8 @@ impl Page {
             labels.extend(group.clone());
             (labels, number)
         });
-        let known = self.metrics.iter().position(|metric| metric.name == name);
-        let place = known.unwrap_or_else(|| {
+        let existing = self.metrics.iter().position(|metric| metric.name == name);
+        let index = existing.unwrap_or_else(|| {
             self.metrics.push(Metric {
                 name,
                 help,
@@ -109,7 +109,7 @@ impl Page {
             });
             self.metrics.len() - 1
         });
-        self.metrics[place].samples.extend(samples);
+        self.metrics[index].samples.extend(samples);
     }
 
     fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<Number>) {
@@ -130,18 +130,18 @@ impl Page {
 
     fn gauges(
         &mut self,
-        named: (&'static str, &'static str),
-        values: impl IntoIterator<Item = Labelled>,
+        name_and_help: (&'static str, &'static str),
+        values: impl IntoIterator<Item = LabelledValue>,
     ) {
-        self.add(MetricType::Gauge, named, values);
+        self.add(MetricType::Gauge, name_and_help, values);
     }
 
     fn counters(
         &mut self,
-        named: (&'static str, &'static str),
-        values: impl IntoIterator<Item = Labelled>,
+        name_and_help: (&'static str, &'static str),
+        values: impl IntoIterator<Item = LabelledValue>,
     ) {
-        self.add(MetricType::Counter, named, values);
+        self.add(MetricType::Counter, name_and_help, values);
     }
 }
 
@@ -172,7 +172,7 @@ impl Metric {
     }
 }
 
-fn label(name: &'static str, value: impl ToString, number: impl Into<Number>) -> Labelled {
+fn label(name: &'static str, value: impl ToString, number: impl Into<Number>) -> LabelledValue {
     (vec![(name, value.to_string())], number.into())
 }
 
@@ -205,20 +205,21 @@ const DISK_SYNCS: &str = "Syncs of the log on disk";
 
 /// A stopped replica exports no other metrics, so these gauges make it visible.
 fn groups(page: &mut Page, groups: &[HostedGroup]) {
-    let each = |of: fn(&GroupState) -> bool| {
+    let per_group = |predicate: fn(&GroupState) -> bool| {
         let groups = groups.iter();
-        groups.map(move |hosted| label("group", hosted.group.0, u64::from(of(&hosted.state))))
+        groups
+            .map(move |hosted| label("group", hosted.group.0, u64::from(predicate(&hosted.state))))
     };
     page.gauges(
         (
             "group_running",
             "1 while the node's replica of the group runs",
         ),
-        each(|state| *state == GroupState::Running),
+        per_group(|state| *state == GroupState::Running),
     );
     page.gauges(
         ("group_failed", "1 if the replica has stopped with an error"),
-        each(|state| matches!(state, GroupState::Failed(_))),
+        per_group(|state| matches!(state, GroupState::Failed(_))),
     );
 }
 
@@ -371,27 +372,30 @@ fn transactions(page: &mut Page, node: &StatusSource) {
 }
 
 fn peers(page: &mut Page, node: &Common, replicas: &[Replica]) {
-    let mut known = BTreeSet::new();
+    let mut known_peers = BTreeSet::new();
     // The configured node list still names initial members that all groups have removed. Use it
     // only if some service reports no membership.
     let mut says_all = !replicas.is_empty();
-    for (_, replica) in replicas.iter().filter(|(_, one)| !one.is_removed()) {
+    for (_, replica) in replicas
+        .iter()
+        .filter(|(_, observed)| !observed.is_removed())
+    {
         match &*replica.group.borrow() {
-            Some(group) => known.extend(group.members.nodes()),
+            Some(group) => known_peers.extend(group.members.nodes()),
             None => says_all = false,
         }
     }
     if !says_all {
-        known.extend(&node.members);
+        known_peers.extend(&node.members);
     }
-    known.extend(&node.connected);
-    known.remove(&node.node);
+    known_peers.extend(&node.connected);
+    known_peers.remove(&node.node);
     page.gauges(
         (
             "peer_connected",
             "1 while the node is connected to the peer",
         ),
-        known
+        known_peers
             .iter()
             .map(|peer| label("peer", peer, u64::from(node.connected.contains(peer)))),
     );
@@ -512,12 +516,12 @@ fn snapshots(page: &mut Page, node: &StatusSource) {
 fn transport(page: &mut Page, stats: &Stats) {
     let (mut messages, mut bytes, mut events) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
-        let place = name
+        let name_and_unit = name
             .strip_suffix("_bytes")
             .map_or((name, false), |name| (name, true));
-        match (place.0.split_once('_'), place.1) {
-            (Some(("sent" | "received", _)), true) => bytes.insert(place.0, count),
-            (Some(("sent" | "received", _)), false) => messages.insert(place.0, count),
+        match (name_and_unit.0.split_once('_'), name_and_unit.1) {
+            (Some(("sent" | "received", _)), true) => bytes.insert(name_and_unit.0, count),
+            (Some(("sent" | "received", _)), false) => messages.insert(name_and_unit.0, count),
             _ => {
                 events.push(label("event", name, count));
                 None

@@ -36,7 +36,7 @@ use tokio::{
 /// The maximum number of concurrent connections. Further ones wait.
 const CONNECTIONS: usize = 32;
 /// A connection is closed if it has not been served within this time.
-const SERVED_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -50,9 +50,9 @@ impl RequestDurations {
         self.0.get().map(|_| Instant::now())
     }
 
-    pub(super) fn end(&self, began: Option<Instant>) {
-        if let (Some(began), Some(histogram)) = (began, self.0.get()) {
-            histogram.observe(began.elapsed().as_secs_f64());
+    pub(super) fn end(&self, started_at: Option<Instant>) {
+        if let (Some(started_at), Some(histogram)) = (started_at, self.0.get()) {
+            histogram.observe(started_at.elapsed().as_secs_f64());
         }
     }
 
@@ -79,11 +79,11 @@ pub(super) struct Common {
 }
 
 impl From<&NodeContext> for Common {
-    fn from(place: &NodeContext) -> Self {
-        let endpoint = &place.endpoint;
+    fn from(context: &NodeContext) -> Self {
+        let endpoint = &context.endpoint;
         Self {
-            node: place.node,
-            boot: place.boot,
+            node: context.node,
+            boot: context.boot,
             connected: endpoint.connected(),
             certificate_expires: endpoint.certificate_expires(),
             members: endpoint.weak_members()(),
@@ -121,7 +121,7 @@ pub(super) struct Observation {
 }
 
 impl Observation {
-    fn one(replica: &Arc<StatusSource>) -> Self {
+    fn of_replica(replica: &Arc<StatusSource>) -> Self {
         Self {
             common: Some((&**replica).into()),
             replicas: vec![(None, Arc::clone(replica))],
@@ -138,19 +138,23 @@ impl Observation {
         }
         let (mut waiting, mut count) = (0, 0);
         let mut first = None;
-        for (group, replica) in self.replicas.iter().filter(|(_, one)| !one.is_removed()) {
+        for (group, replica) in self
+            .replicas
+            .iter()
+            .filter(|(_, observed)| !observed.is_removed())
+        {
             count += 1;
-            if let Err(why) = replica.is_ready() {
+            if let Err(reason) = replica.is_ready() {
                 waiting += 1;
-                first.get_or_insert((group, why));
+                first.get_or_insert((group, reason));
             }
         }
         match first {
             None if count == 0 => Err("its groups have removed this node".to_owned()),
             None => Ok(()),
-            Some((None, why)) => Err(why),
-            Some((Some(group), why)) => Err(format!(
-                "{waiting} of {count} groups are not ready; group {}: {why}",
+            Some((None, reason)) => Err(reason),
+            Some((Some(group), reason)) => Err(format!(
+                "{waiting} of {count} groups are not ready; group {}: {reason}",
                 group.0
             )),
         }
@@ -162,34 +166,34 @@ impl Observation {
 pub(super) fn serve(
     endpoint: &Endpoint,
     listener: TcpListener,
-    look: impl Fn() -> Observation + Send + Sync + 'static,
+    observe: impl Fn() -> Observation + Send + Sync + 'static,
     durations: RequestDurations,
 ) {
     durations.histogram();
-    let look = Arc::new(look);
+    let observe = Arc::new(observe);
     endpoint.spawn(async move {
-        let places = Arc::new(Semaphore::new(CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS));
         loop {
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
                 return;
             };
             let Ok((stream, _)) = listener.accept().await else {
                 sleep(PAUSE).await;
                 continue;
             };
-            let (look, durations) = (Arc::clone(&look), durations.clone());
+            let (observe, durations) = (Arc::clone(&observe), durations.clone());
             tokio::spawn(async move {
-                let answer = service_fn(|request: Request<Incoming>| {
-                    let answered = answer(&request, &*look, &durations);
-                    std::future::ready(Ok::<_, Infallible>(answered))
+                let service = service_fn(|request: Request<Incoming>| {
+                    let response = handle_request(&request, &*observe, &durations);
+                    std::future::ready(Ok::<_, Infallible>(response))
                 });
                 let mut http = http1::Builder::new();
                 http.timer(TokioTimer::new()).keep_alive(false);
-                let served = http.serve_connection(TokioIo::new(stream), answer);
-                if !matches!(timeout(SERVED_WITHIN, served).await, Ok(Ok(()))) {
+                let served = http.serve_connection(TokioIo::new(stream), service);
+                if !matches!(timeout(REQUEST_TIMEOUT, served).await, Ok(Ok(()))) {
                     tracing::debug!("a monitoring connection failed or timed out");
                 }
-                drop(place);
+                drop(permit);
             });
         }
     });
@@ -219,7 +223,7 @@ fn show_one(
     serve(
         endpoint,
         listener,
-        move || Observation::one(&replica),
+        move || Observation::of_replica(&replica),
         durations,
     );
 }
@@ -247,7 +251,10 @@ impl<A: Runnable> RunningNode<A> {
     /// The response body of `GET /metrics`. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        text(Observation::one(&self.status_source), &self.durations)
+        text(
+            Observation::of_replica(&self.status_source),
+            &self.durations,
+        )
     }
 
     /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the
@@ -256,32 +263,32 @@ impl<A: Runnable> RunningNode<A> {
     /// # Errors
     /// A sentence with the reason why the node cannot serve clients.
     pub fn readiness(&self) -> Result<(), String> {
-        Observation::one(&self.status_source).is_ready()
+        Observation::of_replica(&self.status_source).is_ready()
     }
 }
 
 /// Handles one request. Rendering thousands of groups can take most of a second, so other tasks are
 /// moved off the thread.
-fn answer<B>(
+fn handle_request<B>(
     request: &Request<B>,
-    look: &(dyn Fn() -> Observation + Send + Sync),
+    observe: &(dyn Fn() -> Observation + Send + Sync),
     durations: &RequestDurations,
 ) -> Response<Full<Bytes>> {
     let text = "text/plain; charset=utf-8";
     let (status, kind, body) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
-            let page = set_aside(|| self::text(look(), durations));
+            let page = set_aside(|| self::text(observe(), durations));
             (StatusCode::OK, kind, page)
         }
         (&Method::GET | &Method::HEAD, "/livez") => (StatusCode::OK, text, "alive\n".to_owned()),
-        (&Method::GET | &Method::HEAD, "/readyz") => match set_aside(|| look().is_ready()) {
+        (&Method::GET | &Method::HEAD, "/readyz") => match set_aside(|| observe().is_ready()) {
             Ok(()) => (StatusCode::OK, text, "ready\n".to_owned()),
-            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, text, format!("{why}\n")),
+            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, text, format!("{error}\n")),
         },
         (&Method::GET | &Method::HEAD, _) => {
-            let known = "there are /metrics, /readyz and /livez\n";
-            (StatusCode::NOT_FOUND, text, known.to_owned())
+            let help = "there are /metrics, /readyz and /livez\n";
+            (StatusCode::NOT_FOUND, text, help.to_owned())
         }
         _ => (
             StatusCode::METHOD_NOT_ALLOWED,
@@ -303,33 +310,33 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_is_taken_is_named() {
-        let taken = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
-        let address = taken.local_addr().unwrap();
+        let occupied = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = occupied.local_addr().unwrap();
         let error = listen(address).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         assert!(error.to_string().contains(&address.to_string()), "{error}");
     }
 
     /// A timeout that only a failing test reaches.
-    const LONG: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_go_on_while_a_page_is_made() {
         for path in ["/metrics", "/readyz"] {
             let (run, has_run) = mpsc::channel();
             let has_run = Mutex::new(has_run);
-            let look = move || {
+            let observe = move || {
                 let run = run.clone();
                 tokio::spawn(async move { run.send(()) });
-                let has_run = has_run.lock().unwrap().recv_timeout(LONG);
+                let has_run = has_run.lock().unwrap().recv_timeout(TIMEOUT);
                 assert_eq!(has_run, Ok(()));
                 Observation::default()
             };
-            let answered = tokio::spawn(async move {
+            let response = tokio::spawn(async move {
                 let request = Request::get(path).body(()).unwrap();
-                answer(&request, &look, &RequestDurations::default()).status()
+                handle_request(&request, &observe, &RequestDurations::default()).status()
             });
-            assert!(answered.await.is_ok());
+            assert!(response.await.is_ok());
         }
     }
 }

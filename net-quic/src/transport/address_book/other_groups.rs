@@ -62,11 +62,12 @@ impl OtherGroups {
 
 fn facts_of(member: &Member) -> impl Iterator<Item = (NodeId, MemberFact)> + use<> {
     let node = member.node;
-    let on = (member.disk != DiskId::default()).then(|| MemberFact::On(device(member.disk)));
+    let device_fact =
+        (member.disk != DiskId::default()).then(|| MemberFact::On(device(member.disk)));
     let all = [
         Some(MemberFact::Member),
         host_of(member).map(MemberFact::At),
-        on,
+        device_fact,
     ];
     all.into_iter().flatten().map(move |facts| (node, facts))
 }

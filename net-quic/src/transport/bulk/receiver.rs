@@ -27,15 +27,15 @@ pub(crate) async fn receive(
 ) {
     let deadline = shared.limits.frame_deadline;
     let mut frames = Frames::new(stream, MESSAGE_BYTES_MAX, deadline);
-    let taken = async {
+    let transfer = async {
         let offer = read_message(&mut frames, deadline).await?;
-        if let Some(answer) = offer
+        if let Some(response) = offer
             .as_ref()
-            .and_then(|asked| answer(&shared, from, asked))
+            .and_then(|request| reply_to(&shared, from, request))
         {
             // Ignore errors: a joining node asks all peers, and stops listening after the first
             // reply.
-            let _ = write_message(&mut responses, &answer).await;
+            let _ = write_message(&mut responses, &response).await;
             return Ok(());
         }
         let Some(TransferMessage::Offer {
@@ -48,7 +48,7 @@ pub(crate) async fn receive(
         };
         let transfers = shared.transfers(group);
         let transfers = transfers.ok_or_else(|| BulkError::Refused(NO_REPLICA.into()))?;
-        let taken = take(
+        let transfer = take(
             &transfers,
             from,
             epoch,
@@ -57,11 +57,11 @@ pub(crate) async fn receive(
             frames,
             deadline,
         );
-        let taken = taken.await;
+        let transfer = transfer.await;
         transfers.watch_leftover();
-        taken
+        transfer
     };
-    match taken.await {
+    match transfer.await {
         Ok(()) => {}
         // Send no rejection. Without a reply the sender offers the snapshot again, to the restarted
         // replica.
@@ -70,12 +70,12 @@ pub(crate) async fn receive(
         }
         Err(error) => {
             // The sender's error says that the receiver has rejected the snapshot.
-            let why = match error {
-                BulkError::Refused(why) => why,
+            let reason = match error {
+                BulkError::Refused(reason) => reason,
                 error => error.to_string(),
             };
-            tracing::warn!(peer = %from, "a snapshot did not arrive: {why}");
-            let _ = write_message(&mut responses, &TransferMessage::No { why }).await;
+            tracing::warn!(peer = %from, "a snapshot did not arrive: {reason}");
+            let _ = write_message(&mut responses, &TransferMessage::No { why: reason }).await;
         }
     }
     let _ = responses.finish();
@@ -83,22 +83,22 @@ pub(crate) async fn receive(
 }
 
 /// The reply to a query. `None` for any other message.
-fn answer(shared: &Shared, from: NodeId, asked: &TransferMessage) -> Option<TransferMessage> {
-    if let TransferMessage::AskDisk { group } = asked {
+fn reply_to(shared: &Shared, from: NodeId, request: &TransferMessage) -> Option<TransferMessage> {
+    if let TransferMessage::AskDisk { group } = request {
         return Some(shared.disk_on_record(from, *group));
     }
-    if *asked == TransferMessage::AskLog {
+    if *request == TransferMessage::AskLog {
         let is_open = shared.witness.is_log_open() && shared.witness.evidence().is_none();
         return Some(TransferMessage::Log { is_open });
     }
-    let (TransferMessage::AskLimit { group } | TransferMessage::AskRoom { group }) = asked else {
+    let (TransferMessage::AskLimit { group } | TransferMessage::AskRoom { group }) = request else {
         return None;
     };
     let Some(transfers) = shared.transfers(*group) else {
-        let why = NO_REPLICA.into();
-        return Some(TransferMessage::No { why });
+        let reason = NO_REPLICA.into();
+        return Some(TransferMessage::No { why: reason });
     };
-    Some(match asked {
+    Some(match request {
         TransferMessage::AskRoom { .. } => TransferMessage::Room {
             is_free: transfers.has_room(),
         },
@@ -118,49 +118,49 @@ async fn take(
     deadline: Duration,
 ) -> Result<(), BulkError> {
     let turn = transfers.turn(epoch, manifest.id)?;
-    let ended = || BulkError::Refused("the replica has ended".into());
-    let later = || match transfers.has_ended() {
-        true => ended(),
+    let stopped_error = || BulkError::Refused("the replica has ended".into());
+    let preempted_error = || match transfers.has_ended() {
+        true => stopped_error(),
         false => BulkError::Refused("preempted by a later offer".into()),
     };
     // The previous stream holds this lock until it notices that it was preempted, or has finished
     // verifying.
-    let mut place = tokio::select! {
+    let mut slot = tokio::select! {
         place = transfers.arriving.lock() => place,
         // The sender may have timed out and offered again. Give up, because streams are scarce.
-        () = turn.over() => return Err(later()),
+        () = turn.over() => return Err(preempted_error()),
     };
     if turn.is_over() {
-        return Err(later());
+        return Err(preempted_error());
     }
     let files = Arc::clone(transfers);
-    let (before, wanted) = (place.take(), manifest.clone());
+    let (before, offered) = (slot.take(), manifest.clone());
     let incoming = blocking(move || {
         files.write(|store| match before {
-            Some(before) if *before.manifest() == wanted => Ok(Some(before)),
+            Some(before) if *before.manifest() == offered => Ok(Some(before)),
             before => {
                 if let Some(before) = before {
                     store.discard(before);
                 }
-                store.receive(&wanted)
+                store.receive(&offered)
             }
         })
     });
-    let Some(mut incoming) = incoming.await.ok_or_else(ended)?? else {
+    let Some(mut incoming) = incoming.await.ok_or_else(stopped_error)?? else {
         transfers.received(from, manifest);
         return write_message(responses, &TransferMessage::Have).await;
     };
     let offset = incoming.offset();
     if let Err(error) = write_message(responses, &TransferMessage::Go { offset }).await {
-        *place = Some(incoming);
+        *slot = Some(incoming);
         return Err(error);
     }
     let (mut stream, early) = frames.into_parts();
     if !early.is_empty() {
-        *place = Some(incoming);
+        *slot = Some(incoming);
         return Err(lost("data arrived before it was requested"));
     }
-    let mut told = Instant::now();
+    let mut last_report = Instant::now();
     while !incoming.is_whole() {
         let mut pieces = vec![Bytes::new(); 64];
         let read = tokio::select! {
@@ -171,14 +171,14 @@ async fn take(
                     blocking(move || drop(incoming)).await;
                     return Err(BulkError::Ended);
                 }
-                *place = Some(incoming);
-                return Err(later());
+                *slot = Some(incoming);
+                return Err(preempted_error());
             }
         };
         let count = match read {
             Ok(Ok(Some(count))) => count,
             other => {
-                *place = Some(incoming);
+                *slot = Some(incoming);
                 return Err(match other {
                     Err(_) => BulkError::Stalled(deadline),
                     Ok(Err(error)) => lost(error),
@@ -187,20 +187,20 @@ async fn take(
             }
         };
         pieces.truncate(count);
-        let (back, written) = blocking(move || write_all(incoming, &pieces)).await;
-        incoming = back;
+        let (returned, written) = blocking(move || write_all(incoming, &pieces)).await;
+        incoming = returned;
         if let Err(error) = written {
             let store = Arc::clone(&transfers.store);
             blocking(move || store.discard(incoming)).await;
             transfers.arrives_no_more();
             return Err(error.into());
         }
-        if told.elapsed() >= PROGRESS_INTERVAL {
-            told = Instant::now();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
             let bytes = incoming.offset();
             transfers.arrived(from, &manifest, bytes);
             if let Err(error) = write_message(responses, &TransferMessage::At { bytes }).await {
-                *place = Some(incoming);
+                *slot = Some(incoming);
                 return Err(error);
             }
         }

@@ -59,7 +59,7 @@ impl Endpoint {
             // each would otherwise wait for the others forever.
             self.reload(&interim)?;
             let candidate = identity.clone().trusting(interim.trust().to_vec());
-            conclude(self.ask_peers(&candidate).await?)?;
+            conclude(self.probe_peers(&candidate).await?)?;
         }
         self.reload(identity)
     }
@@ -79,7 +79,7 @@ impl Endpoint {
         verify::replacement(current, new)
     }
 
-    async fn ask_peers(&self, candidate: &Identity) -> Result<Vec<(NodeId, Verdict)>, NetError> {
+    async fn probe_peers(&self, candidate: &Identity) -> Result<Vec<(NodeId, Verdict)>, NetError> {
         let shared = &*self.shared;
         let config = &quic::client(candidate, tls::PROBE, &shared.limits)?;
         let peers = shared.peer_table.all().into_iter();
@@ -134,13 +134,13 @@ mod tests {
 
     #[test]
     fn silence_is_neither_acceptance_nor_rejection() {
-        let of =
+        let conclusion =
             |verdicts: &[Verdict]| conclude((1..).map(NodeId).zip(verdicts.to_vec()).collect());
-        assert!(of(&[]).is_ok());
-        assert!(of(&[Unknown, Accepted]).is_ok());
-        assert!(matches!(of(&[Unknown]), Err(NetError::Unconfirmed)));
+        assert!(conclusion(&[]).is_ok());
+        assert!(conclusion(&[Unknown, Accepted]).is_ok());
+        assert!(matches!(conclusion(&[Unknown]), Err(NetError::Unconfirmed)));
         assert!(matches!(
-            of(&[Accepted, Rejected(String::new())]),
+            conclusion(&[Accepted, Rejected(String::new())]),
             Err(NetError::RejectedByPeer {
                 node: NodeId(2),
                 ..

@@ -39,10 +39,10 @@ fn bind(authority: &ClusterCa) -> Endpoint {
     Endpoint::bind(config(authority)).unwrap()
 }
 
-type Follows = watch::Receiver<Option<Arc<Group>>>;
+type MembershipWatch = watch::Receiver<Option<Arc<Group>>>;
 
 /// A group whose log names `disk` for its only member.
-fn group(node: NodeId, disk: DiskId) -> (watch::Sender<Option<Arc<Group>>>, Follows) {
+fn group(node: NodeId, disk: DiskId) -> (watch::Sender<Option<Arc<Group>>>, MembershipWatch) {
     let member = Member {
         node,
         disk,
@@ -62,12 +62,12 @@ fn group(node: NodeId, disk: DiskId) -> (watch::Sender<Option<Arc<Group>>>, Foll
 /// Connects as node 3 without sending a hello.
 async fn dial_silently(endpoint: &Endpoint, authority: &ClusterCa) -> hostile::Raw {
     let identity = authority.issue(Role::Node(THREE)).unwrap();
-    let dialling = hostile::config(&identity, true, hostile::PEER, None).unwrap();
+    let client_config = hostile::config(&identity, true, hostile::PEER, None).unwrap();
     let (socket, address) = (
         hostile::socket().unwrap(),
         endpoint.local_address().unwrap(),
     );
-    let dialled = hostile::dial(socket, address, (CLUSTER, NodeId(1)), dialling);
+    let dialled = hostile::dial(socket, address, (CLUSTER, NodeId(1)), client_config);
     dialled.await.unwrap()
 }
 
@@ -84,16 +84,16 @@ async fn dial(
 
 /// Counts the references to another group's handler while its own group is notified of a loss.
 #[derive(Clone)]
-struct Holders {
-    of: Weak<dyn Deliver>,
-    counted: mpsc::UnboundedSender<usize>,
+struct ReferenceCounter {
+    handler: Weak<dyn Deliver>,
+    counts: mpsc::UnboundedSender<usize>,
 }
 
-impl Inbound<Message> for Holders {
+impl Inbound<Message> for ReferenceCounter {
     async fn receive(&self, _: NodeId, _: Message, _: usize) {}
 
     fn unreachable(&self, _: NodeId) {
-        self.counted.send(self.of.strong_count()).unwrap();
+        self.counts.send(self.handler.strong_count()).unwrap();
     }
 }
 
@@ -131,7 +131,7 @@ async fn warnings_of_a_loss(reason: &[u8]) -> u64 {
     let _logged = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _asked_too = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
+    let _second_subscriber = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
     dialled.connection.close(close::CLOSED, reason);
     assert_eq!(losses.recv().await, Some(THREE));
     warnings.load(Relaxed)
@@ -142,16 +142,22 @@ async fn warnings_of_a_loss(reason: &[u8]) -> u64 {
 #[tokio::test]
 async fn the_end_of_a_replica_costs_nothing_for_other_groups() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
-    let (counted, mut counts) = mpsc::unbounded_channel();
-    let (one, other, reporter) = (GroupId(1), GroupId(2), GroupId(3));
-    let mut of: Weak<dyn Deliver> = Weak::<Typed<Message, Holders>>::new();
-    for group in [other, one] {
-        let counted = counted.clone();
-        let _peers = endpoint.peers(group, Holders { of, counted });
-        of = Arc::downgrade(&endpoint.shared.group(group).unwrap());
+    let (counts_tx, mut counts) = mpsc::unbounded_channel();
+    let (first, other, reporter) = (GroupId(1), GroupId(2), GroupId(3));
+    let mut inbox: Weak<dyn Deliver> = Weak::<Typed<Message, ReferenceCounter>>::new();
+    for group in [other, first] {
+        let counts_tx = counts_tx.clone();
+        let _peers = endpoint.peers(
+            group,
+            ReferenceCounter {
+                handler: inbox,
+                counts: counts_tx,
+            },
+        );
+        inbox = Arc::downgrade(&endpoint.shared.group(group).unwrap());
     }
     let report = endpoint.weak_report_unreachable(reporter);
-    report(NodeId(2), Some(one));
+    report(NodeId(2), Some(first));
     assert_eq!(counts.try_recv(), Ok(1));
     assert!(counts.try_recv().is_err(), "another group was told");
 }
@@ -164,14 +170,14 @@ async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
     endpoint
         .bootstrap()
         .set_group_disks(Box::new(|_, _| Some(DiskId(77))));
-    for (newest, why) in [(1, "upgrade that node"), (2, "has to readmit")] {
+    for (newest, reason) in [(1, "upgrade that node"), (2, "has to readmit")] {
         let hello = hostile::Hello {
             versions: (1, newest),
             ..hostile::Hello::of(CLUSTER, THREE.0, 1)
         };
         let (dialled, _streams) = dial(&endpoint, &authority, &hello).await;
         let rejected = dialled.connection.closed().await.to_string();
-        assert!(rejected.contains(why), "{rejected}");
+        assert!(rejected.contains(reason), "{rejected}");
     }
 }
 
@@ -202,15 +208,15 @@ async fn a_host_accepts_a_node_with_any_disk_and_keeps_the_one_that_is_known_bet
     connected(&endpoint, second).await;
     // A second machine with the same node ID.
     let (rejected, _streams) = dial(&endpoint, &authority, &hello(third)).await;
-    let why = rejected.connection.closed().await.to_string();
-    assert!(why.contains("another disk"), "{why}");
+    let reason = rejected.connection.closed().await.to_string();
+    assert!(reason.contains("another disk"), "{reason}");
     let (_first, _streams) = dial(&endpoint, &authority, &hello(first)).await;
     connected(&endpoint, first).await;
     replaced.connection.closed().await;
 
     // A group that runs here was bootstrapped with that disk.
-    let (_group, follows) = group(THREE, DiskId::default());
-    endpoint.follow_other(GroupId(9), follows, Box::new(move |_| Some(second)));
+    let (_group, membership_rx) = group(THREE, DiskId::default());
+    endpoint.follow_other(GroupId(9), membership_rx, Box::new(move |_| Some(second)));
     let peer = endpoint.shared.peer_table.find(THREE).unwrap();
     until("the group is known", || peer.is_member()).await;
     let (_second, _streams) = dial(&endpoint, &authority, &hello(second)).await;
@@ -261,16 +267,16 @@ async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
         let (dialled, (_send, mut response)) = dial(&endpoint, &authority, &hello).await;
         let mut bytes = vec![0; hello.frame().len()];
         response.read_exact(&mut bytes).await.unwrap();
-        let said = Hello::decode(&bytes.split_off(4).into()).unwrap();
+        let decoded = Hello::decode(&bytes.split_off(4).into()).unwrap();
         connected(&endpoint, DiskId(hello.disk)).await;
-        (dialled, said.joined)
+        (dialled, decoded.joined)
     };
     let (dialled, joined) = says_joined().await;
     assert!(!joined);
     let (lost, mut losses) = mpsc::unbounded_channel();
     let _peers = endpoint.peers(GroupId(1), Losses(lost));
-    let (_group, follows) = group(NodeId(1), DiskId(1));
-    endpoint.follow(follows);
+    let (_group, membership_rx) = group(NodeId(1), DiskId(1));
+    endpoint.follow(membership_rx);
     dialled.connection.closed().await;
     // Quiescent groups rely on this report.
     assert_eq!(losses.try_recv(), Ok(THREE));
@@ -285,15 +291,15 @@ async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host
     let dialled = dial_silently(&endpoint, &authority).await;
     // Let the host build its hello. If it is slower, that hello already has the new claim.
     sleep(Duration::from_millis(100)).await;
-    let (_group, follows) = group(NodeId(1), DiskId(1));
-    endpoint.follow(follows);
+    let (_group, membership_rx) = group(NodeId(1), DiskId(1));
+    endpoint.follow(membership_rx);
     until("the host knows it", || endpoint.shared.hello().joined).await;
     let (_send, mut response) = dialled.begin(&hello.frame()).await.unwrap();
     let mut bytes = vec![0; hello.frame().len()];
     let is_read = response.read_exact(&mut bytes).await.is_ok();
     if !is_read || !Hello::decode(&bytes.split_off(4).into()).unwrap().joined {
-        let why = dialled.connection.closed().await.to_string();
-        assert!(why.contains("added this node"), "{why}");
+        let reason = dialled.connection.closed().await.to_string();
+        assert!(reason.contains("added this node"), "{reason}");
     }
 }
 
@@ -304,27 +310,27 @@ async fn only_nodes_are_sent_the_frames_of_a_claim() {
     let own_disk = OwnDisk::replacement(config.disk);
     let endpoint = Endpoint::bind(config).unwrap();
     endpoint.follow_rosters(own_disk, None);
-    let told = |role| endpoint.shared.hello_to(role).details.is_some();
+    let has_details = |role| endpoint.shared.hello_to(role).details.is_some();
     let roles = [Role::Node(THREE), Role::Client, Role::Operator];
-    assert_eq!(roles.map(told), [true, false, false]);
+    assert_eq!(roles.map(has_details), [true, false, false]);
 }
 
 /// A write that continued after shutdown would make `name_disks` or the next start fail.
 #[tokio::test]
 async fn the_end_waits_for_disks_that_are_being_kept_and_none_are_kept_later() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
-    let (keeping, address) = (
+    let (writers, address) = (
         endpoint.directory_writers(),
         endpoint.local_address().unwrap(),
     );
-    let writing = keeping.acquire().await.unwrap();
-    let ended = tokio::spawn(endpoint.close());
+    let write_permit = writers.acquire().await.unwrap();
+    let closing = tokio::spawn(endpoint.close());
     until("the address is free", || {
         std::net::UdpSocket::bind(address).is_ok()
     })
     .await;
-    assert!(!ended.is_finished());
-    drop(writing);
-    ended.await.unwrap();
-    assert!(keeping.acquire().await.is_err());
+    assert!(!closing.is_finished());
+    drop(write_permit);
+    closing.await.unwrap();
+    assert!(writers.acquire().await.is_err());
 }

@@ -38,19 +38,19 @@ impl Endpoint {
         }
     }
 
-    /// Reports a node as unreachable to one group, or to all groups but `except`.
+    /// Reports a node as unreachable to one group, or to all groups but `excluded`.
     pub(crate) fn weak_report_unreachable(
         &self,
-        except: GroupId,
+        excluded: GroupId,
     ) -> impl Fn(NodeId, Option<GroupId>) + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
-        move |node, of| {
+        move |node, affected_group| {
             let Some(shared) = shared.upgrade() else {
                 return;
             };
-            match of {
-                None => shared.lose(node, Some(except)),
-                Some(group) if group != except => shared.lose_replica(node, group),
+            match affected_group {
+                None => shared.lose(node, Some(excluded)),
+                Some(group) if group != excluded => shared.lose_replica(node, group),
                 Some(_) => {}
             }
         }

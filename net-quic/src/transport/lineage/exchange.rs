@@ -35,7 +35,8 @@ const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Begins a frame with a position: the reserved group ID 2³² − 1, and a kind that no message has.
 const POSITION_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0];
 
-const STOPPING: &str = "this node runs on an old copy or a clone of its data directory, and stops";
+const STOP_MESSAGE: &str =
+    "this node runs on an old copy or a clone of its data directory, and stops";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Announcement {
@@ -61,7 +62,7 @@ pub(crate) async fn run(
     established: &mut Established,
 ) -> Result<PeerPosition, CloseReason> {
     if shared.witness.evidence().is_some() {
-        return Err(CloseReason::new(Counter::StaleBoot, STOPPING));
+        return Err(CloseReason::new(Counter::StaleBoot, STOP_MESSAGE));
     }
     if established.version < LINEAGE_SINCE {
         return Ok(PeerPosition::default());
@@ -70,8 +71,8 @@ pub(crate) async fn run(
         shared.limits.frame_deadline,
         send_and_receive(shared, established),
     );
-    let late = |_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time");
-    let lineage = match announced.await.map_err(late)?? {
+    let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time");
+    let lineage = match announced.await.map_err(timeout_error)?? {
         Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => lineage,
         _ => return Ok(PeerPosition::default()),
     };
@@ -85,7 +86,7 @@ pub(crate) async fn run(
         return Err(reject_copy(connection, Evidence::OriginalRuns(address)));
     }
     let stale =
-        |why: ConnectionRejected| Err(CloseReason::new(Counter::StaleBoot, why.to_string()));
+        |reason: ConnectionRejected| Err(CloseReason::new(Counter::StaleBoot, reason.to_string()));
     let decide = |relation| match relation {
         Relation::Same | Relation::Successor => Ok(()),
         Relation::Predecessor if peer.is_connected() => stale(ConnectionRejected::StaleBoot),
@@ -106,12 +107,13 @@ async fn send_and_receive(
     shared: &Shared,
     established: &mut Established,
 ) -> Result<Announcement, CloseReason> {
-    let own = shared.witness.own();
+    let own_lineage = shared.witness.own();
     let mut frame = vec![0; PREFIX];
-    own.map_or(Announcement::NoDisk, |lineage| Announcement::Disk {
-        lineage,
-    })
-    .encode(&mut frame);
+    own_lineage
+        .map_or(Announcement::NoDisk, |lineage| Announcement::Disk {
+            lineage,
+        })
+        .encode(&mut frame);
     let length = (frame.len() - PREFIX) as u32;
     frame[..PREFIX].copy_from_slice(&length.to_le_bytes());
     // The read reports a lost connection, with its cause.
@@ -119,8 +121,8 @@ async fn send_and_receive(
     established
         .frames
         .expect(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
-    let ended = || CloseReason::new(Counter::PeersLost, "the stream ended after the hello");
-    let frame = established.frames.one().await?.ok_or_else(ended)?;
+    let closed_error = || CloseReason::new(Counter::PeersLost, "the stream ended after the hello");
+    let frame = established.frames.one().await?.ok_or_else(closed_error)?;
     Announcement::decode(frame)
         .map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))
 }
@@ -149,11 +151,11 @@ async fn running_original(
 /// Sends the evidence to the copy, and returns the line for this node's log.
 fn reject_copy(connection: &Connection, evidence: Evidence) -> CloseReason {
     connection.close(OLD_COPY, evidence.to_string().as_bytes());
-    let why = format!(
+    let reason = format!(
         "the node runs on an old copy of its data folder at {}, and is told to stop: {evidence}",
         connection.remote_address()
     );
-    CloseReason::new(Counter::StaleBoot, why)
+    CloseReason::new(Counter::StaleBoot, reason)
 }
 
 /// Cuts this node off if `peer` has closed `connection` with proof that it runs on a copy. Call it
@@ -169,7 +171,7 @@ pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer:
         // Peers that have seen less would keep counting this node until its replicas have stopped.
         let peers = shared.peer_table.all();
         for connection in peers.iter().filter_map(|peer| peer.connection()) {
-            connection.close(CLOSED, STOPPING.as_bytes());
+            connection.close(CLOSED, STOP_MESSAGE.as_bytes());
         }
     }
 }

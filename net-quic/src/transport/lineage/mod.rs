@@ -114,10 +114,10 @@ impl Lineage {
             .map_or(self.position, |next| next.position)
     }
 
-    /// Compares this claimed lineage with the one that was `seen` last.
-    pub(crate) fn relation_to(&self, seen: &Self) -> Relation {
-        let last = seen.current;
-        match self.generation.cmp(&seen.generation) {
+    /// Compares this claimed lineage with the one that was `witnessed` last.
+    pub(crate) fn relation_to(&self, witnessed: &Self) -> Relation {
+        let last = witnessed.current;
+        match self.generation.cmp(&witnessed.generation) {
             Ordering::Greater => return Relation::Successor,
             Ordering::Less => return Relation::Copy(Evidence::LostStart(last.boot)),
             // Positions are not compared: another connection may have delivered a newer one.
@@ -129,10 +129,10 @@ impl Lineage {
             .starts()
             .any(|start| start.boot == last.boot && start != last);
         if let Some(next) = self.start_after(last.boot).filter(|_| !has_forked) {
-            return match next.position >= seen.position {
+            return match next.position >= witnessed.position {
                 true => Relation::Successor,
                 false => Relation::Copy(Evidence::LostRecords {
-                    seen: seen.position,
+                    seen: witnessed.position,
                     boot: next.boot,
                     found: next.position,
                 }),
@@ -142,15 +142,15 @@ impl Lineage {
         // original has written more in their last common start, or is still running in it.
         let common = self
             .starts()
-            .rfind(|start| seen.starts().any(|other| other == *start));
+            .rfind(|start| witnessed.starts().any(|other| other == *start));
         let Some(common) = common else {
             return Relation::Copy(Evidence::LostStart(last.boot));
         };
-        let fork = seen.end_of(common.boot);
+        let fork = witnessed.end_of(common.boot);
         let has_more = self.end_of(common.boot) > fork;
         if !has_more && common != self.current {
             Relation::Copy(Evidence::LostStart(last.boot))
-        } else if seen.position > fork {
+        } else if witnessed.position > fork {
             Relation::Superseded
         } else if has_more {
             Relation::Original

@@ -28,7 +28,7 @@ impl Lineage {
 
 #[test]
 fn no_sequence_of_restarts_looks_like_a_copy() {
-    let (mut stored, mut seen, mut position) = (Lineage::first(), Vec::new(), 0);
+    let (mut stored, mut witnessed, mut position) = (Lineage::first(), Vec::new(), 0);
     for boot in 2..4 * STARTS_MAX as u32 {
         let start = Start {
             boot: Boot(boot),
@@ -36,7 +36,7 @@ fn no_sequence_of_restarts_looks_like_a_copy() {
             position,
         };
         let running = stored.followed_by(start).write((boot % 3).into());
-        for earlier in &seen {
+        for earlier in &witnessed {
             assert_eq!(running.relation_to(earlier), Successor, "{earlier:?}");
         }
         assert_eq!(running.relation_to(&running.write(1)), Same);
@@ -48,7 +48,7 @@ fn no_sequence_of_restarts_looks_like_a_copy() {
             _ if boot % 5 < 2 => {}
             _ => stored = running.clone(),
         }
-        seen.push(running);
+        witnessed.push(running);
     }
 }
 

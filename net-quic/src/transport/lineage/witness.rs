@@ -21,11 +21,11 @@ pub(crate) type PeerPosition = Arc<AtomicU64>;
 /// Shared by a node's log and its endpoint. The default belongs to an endpoint without a disk.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
-    own: OnceLock<Lineage>,
+    own_lineage: OnceLock<Lineage>,
     position: AtomicU64,
     is_log_closed: AtomicBool,
     /// In the order of their last connections.
-    peers: Mutex<Vec<Seen>>,
+    peers: Mutex<Vec<WitnessedPeer>>,
     /// A peer's proof that this node runs on a copy.
     evidence: OnceLock<String>,
     /// Notified when there is evidence, or the peers' lineages should be stored without delay.
@@ -33,13 +33,13 @@ pub(crate) struct Witness {
 }
 
 #[derive(Debug)]
-struct Seen {
+struct WitnessedPeer {
     disk: PeerDisk,
     lineage: Lineage,
     position: PeerPosition,
 }
 
-impl Seen {
+impl WitnessedPeer {
     fn new((disk, lineage): (PeerDisk, Lineage)) -> Self {
         Self {
             disk,
@@ -57,22 +57,25 @@ impl Seen {
 }
 
 impl Witness {
-    fn lock_peers(&self) -> MutexGuard<'_, Vec<Seen>> {
+    fn lock_peers(&self) -> MutexGuard<'_, Vec<WitnessedPeer>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets the stored state, before the first record is written.
-    pub(crate) fn start(&self, own: Lineage, peers: Vec<(PeerDisk, Lineage)>) {
-        self.position.store(own.position, SeqCst);
-        assert!(self.own.set(own).is_ok(), "a node starts once");
-        *self.lock_peers() = peers.into_iter().map(Seen::new).collect();
+    pub(crate) fn start(&self, own_lineage: Lineage, peers: Vec<(PeerDisk, Lineage)>) {
+        self.position.store(own_lineage.position, SeqCst);
+        assert!(
+            self.own_lineage.set(own_lineage).is_ok(),
+            "a node starts once"
+        );
+        *self.lock_peers() = peers.into_iter().map(WitnessedPeer::new).collect();
     }
 
     /// This node's lineage. `None` without a disk.
     pub(crate) fn own(&self) -> Option<Lineage> {
         Some(Lineage {
             position: self.position(),
-            ..self.own.get()?.clone()
+            ..self.own_lineage.get()?.clone()
         })
     }
 
@@ -100,7 +103,7 @@ impl Witness {
         let peers = self.lock_peers();
         peers
             .iter()
-            .map(|seen| (seen.disk, seen.lineage()))
+            .map(|witnessed| (witnessed.disk, witnessed.lineage()))
             .collect()
     }
 
@@ -116,8 +119,8 @@ impl Witness {
     /// `None` if nothing was seen of `disk`.
     pub(super) fn relation_of(&self, disk: PeerDisk, claimed: &Lineage) -> Option<Relation> {
         let peers = self.lock_peers();
-        let seen = peers.iter().find(|seen| seen.disk == disk)?;
-        Some(claimed.relation_to(&seen.lineage()))
+        let witnessed = peers.iter().find(|witnessed| witnessed.disk == disk)?;
+        Some(claimed.relation_to(&witnessed.lineage()))
     }
 
     /// Compares `claimed` with what was seen of `disk`, and records it if `decide` accepts the
@@ -129,23 +132,23 @@ impl Witness {
         decide: impl FnOnce(Relation) -> Result<(), E>,
     ) -> Result<PeerPosition, E> {
         let mut peers = self.lock_peers();
-        let index = peers.iter().position(|seen| seen.disk == disk);
+        let index = peers.iter().position(|witnessed| witnessed.disk == disk);
         let relation = index.map_or(Relation::Successor, |index| {
             claimed.relation_to(&peers[index].lineage())
         });
         decide(relation)?;
-        let seen = match index.map(|index| peers.remove(index)) {
-            Some(seen) if relation == Relation::Same => {
-                seen.position.fetch_max(claimed.position, SeqCst);
-                seen
+        let witnessed = match index.map(|index| peers.remove(index)) {
+            Some(witnessed) if relation == Relation::Same => {
+                witnessed.position.fetch_max(claimed.position, SeqCst);
+                witnessed
             }
-            _ => Seen::new((disk, claimed)),
+            _ => WitnessedPeer::new((disk, claimed)),
         };
         if peers.len() >= DISKS_MAX {
             peers.remove(0);
         }
-        let position = Arc::clone(&seen.position);
-        peers.push(seen);
+        let position = Arc::clone(&witnessed.position);
+        peers.push(witnessed);
         Ok(position)
     }
 }

@@ -51,13 +51,13 @@ fn connects(
 
 #[test]
 fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
-    let (early, late) = (Standing::Initial, Standing::Added(Index(30)));
+    let (early, added) = (Standing::Initial, Standing::Added(Index(30)));
     assert_eq!(
-        connects(roster(false), AcceptedDisks::OfMember, early, late),
+        connects(roster(false), AcceptedDisks::OfMember, early, added),
         [true; 2]
     );
     assert_eq!(
-        connects(roster(false), AcceptedDisks::OfMember, late, early),
+        connects(roster(false), AcceptedDisks::OfMember, added, early),
         [false; 2]
     );
 }

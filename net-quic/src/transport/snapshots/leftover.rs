@@ -41,24 +41,24 @@ impl SnapshotTransfers {
     /// Discards the partial snapshot if it is obsolete. Returns whether one remains to be watched.
     pub(super) async fn is_left(self: &Arc<Self>) -> bool {
         // A stream holds the lock and is receiving more.
-        let Ok(mut arriving) = self.arriving.try_lock() else {
+        let Ok(mut slot) = self.arriving.try_lock() else {
             return true;
         };
         let applied = self.applied.get().map_or(Index::ZERO, |applied| applied());
-        let passed = arriving.take_if(|incoming| incoming.manifest().index <= applied);
+        let passed = slot.take_if(|incoming| incoming.manifest().index <= applied);
         if let Some(passed) = passed {
             let files = Arc::clone(self);
             blocking(move || files.write(|store| store.discard(passed))).await;
         }
-        if arriving.is_none() {
+        if slot.is_none() {
             // This also covers a replacement offer that failed.
             self.arrives_no_more();
         }
         // If the replica has stopped, its next start deletes the partial snapshot.
-        let is_left = arriving.is_some() && !self.has_ended.load(Relaxed);
+        let has_leftover = slot.is_some() && !self.has_ended.load(Relaxed);
         // Store this under the lock: a stream that ends later checks the flag after putting its
         // partial snapshot back.
-        self.is_watched.store(is_left, Relaxed);
-        is_left
+        self.is_watched.store(has_leftover, Relaxed);
+        has_leftover
     }
 }

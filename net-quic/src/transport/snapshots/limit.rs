@@ -33,11 +33,11 @@ const ROUND_TRIPS: u32 = 4;
 /// The most times that the timeout doubles when a node does not reply.
 const DOUBLED_MAX: u32 = 2;
 
-/// The timeout for a node at a distance of `round_trip`, after `late` rounds with a missing reply.
+/// The timeout for a node at a distance of `round_trip`, after `timeouts` rounds with a missing reply.
 /// It grows so that even a slow link succeeds eventually: without a reply, the replica never takes
 /// part.
-pub(super) fn response_timeout(round_trip: Duration, late: u32) -> Duration {
-    (RESPONSE_TIMEOUT + ROUND_TRIPS * round_trip) * (1 << late.min(DOUBLED_MAX))
+pub(super) fn response_timeout(round_trip: Duration, timeouts: u32) -> Duration {
+    (RESPONSE_TIMEOUT + ROUND_TRIPS * round_trip) * (1 << timeouts.min(DOUBLED_MAX))
 }
 
 /// Which peers a replica without records asks.
@@ -68,7 +68,7 @@ pub(super) struct QueryState {
     /// One of the nodes runs a release without the query.
     is_older: bool,
     /// The number of rounds in which a node did not reply.
-    late: u32,
+    timeouts: u32,
 }
 
 /// The session limit of one replica.
@@ -83,7 +83,7 @@ pub(crate) struct SessionLimit {
     opened: Notify,
     /// The nodes that sent messages before the replica accepted any.
     senders: Mutex<SortedSet<NodeId>>,
-    heard: Notify,
+    first_message: Notify,
 }
 
 /// For services without sessions.
@@ -101,7 +101,7 @@ impl SessionLimit {
             is_open: AtomicBool::new(is_known),
             opened: Notify::const_new(),
             senders: Mutex::new(SortedSet::new()),
-            heard: Notify::const_new(),
+            first_message: Notify::const_new(),
         }
     }
 
@@ -111,7 +111,7 @@ impl SessionLimit {
     }
 
     /// The group's limit, if this node knows it.
-    fn known(&self) -> Option<u64> {
+    fn known_limit(&self) -> Option<u64> {
         self.is_known().then(|| self.max() as u64)
     }
 
@@ -154,7 +154,7 @@ impl SessionLimit {
         GatedInbound {
             inbound,
             limit: Arc::clone(self),
-            waits: !tenancy.is_shared(),
+            blocks_until_open: !tenancy.is_shared(),
         }
     }
 
@@ -163,13 +163,13 @@ impl SessionLimit {
     }
 
     /// Waits for the first message.
-    async fn heard(&self) {
+    async fn wait_for_first_message(&self) {
         loop {
-            let heard = self.heard.notified();
+            let notified = self.first_message.notified();
             if !self.senders().is_empty() {
                 return;
             }
-            heard.await;
+            notified.await;
         }
     }
 
@@ -189,15 +189,15 @@ impl SessionLimit {
 pub(crate) struct GatedInbound<I> {
     inbound: I,
     limit: Arc<SessionLimit>,
-    waits: bool,
+    blocks_until_open: bool,
 }
 
 impl<M: Send + 'static, I: Inbound<M>> Inbound<M> for GatedInbound<I> {
     async fn receive(&self, from: NodeId, message: M, bytes: usize) {
         if !self.limit.is_open() {
             self.limit.senders().insert(from);
-            self.limit.heard.notify_waiters();
-            if !self.waits {
+            self.limit.first_message.notify_waiters();
+            if !self.blocks_until_open {
                 return;
             }
             // Boxed: most messages never wait here.
@@ -220,18 +220,22 @@ impl SnapshotTransfers {
 
     /// The limit to report to peers. `None` while it is unknown.
     pub(crate) fn session_limit(&self) -> Option<u64> {
-        self.limit.get()?.known()
+        self.limit.get()?.known_limit()
     }
 
     /// Asks the peers until one knows the group's limit. Returns `None` if the replica has stopped
     /// or no peer can know it: see [`LimitQuery`].
-    pub(crate) async fn ask_limit(&self, limit: &SessionLimit, asks: LimitQuery) -> Option<usize> {
+    pub(crate) async fn ask_limit(
+        &self,
+        limit: &SessionLimit,
+        limit_query: LimitQuery,
+    ) -> Option<usize> {
         let mut query_state = QueryState::default();
         loop {
-            if asks == LimitQuery::Senders {
-                limit.heard().await;
+            if limit_query == LimitQuery::Senders {
+                limit.wait_for_first_message().await;
             }
-            match self.ask_once(limit, asks, &mut query_state).await? {
+            match self.ask_once(limit, limit_query, &mut query_state).await? {
                 RoundResult::Limit(max) => return Some(max),
                 RoundResult::NoneKnows => return None,
                 RoundResult::AskAgain => sleep(PAUSE).await,
@@ -244,7 +248,7 @@ impl SnapshotTransfers {
     pub(super) async fn ask_once(
         &self,
         limit: &SessionLimit,
-        asks: LimitQuery,
+        limit_query: LimitQuery,
         query_state: &mut QueryState,
     ) -> Option<RoundResult> {
         let question = TransferMessage::AskLimit { group: self.group };
@@ -256,7 +260,7 @@ impl SnapshotTransfers {
             // by now, so ask again.
             *query_state = QueryState {
                 senders: senders.len(),
-                late: query_state.late,
+                timeouts: query_state.timeouts,
                 ..QueryState::default()
             };
         }
@@ -268,12 +272,12 @@ impl SnapshotTransfers {
         // Do not hold this across the wait: the endpoint closes its socket only when the last
         // reference is gone.
         drop(shared);
-        let asked = connected.iter();
-        let asked = asked.filter(|(node, _)| !query_state.nodes.contains(node));
-        let mut responses: FuturesUnordered<_> = asked
+        let to_query = connected.iter();
+        let to_query = to_query.filter(|(node, _)| !query_state.nodes.contains(node));
+        let mut responses: FuturesUnordered<_> = to_query
             .map(|(node, connection)| {
-                let within = response_timeout(connection.rtt(), query_state.late);
-                let response = bulk::ask(connection, &question, within);
+                let timeout = response_timeout(connection.rtt(), query_state.timeouts);
+                let response = bulk::ask(connection, &question, timeout);
                 async move { (*node, response.await) }
             })
             .collect();
@@ -284,7 +288,7 @@ impl SnapshotTransfers {
                     sessions: Some(max),
                 }) => return usize::try_from(max).ok().map(RoundResult::Limit),
                 // The peer is joining too, or is an initial member that has applied nothing yet.
-                Ok(_) if asks == LimitQuery::Everyone => {}
+                Ok(_) if limit_query == LimitQuery::Everyone => {}
                 Ok(_) => {
                     query_state.nodes.insert(node);
                 }
@@ -296,12 +300,13 @@ impl SnapshotTransfers {
                 Err(_) => is_complete = false,
             }
         }
-        query_state.late += u32::from(!is_complete);
+        query_state.timeouts += u32::from(!is_complete);
         // Together with this node they are a majority, so the group cannot have started without
         // them.
-        let are_enough = asks == LimitQuery::Everyone || 2 * query_state.nodes.len() >= others;
+        let has_enough_replies =
+            limit_query == LimitQuery::Everyone || 2 * query_state.nodes.len() >= others;
         let has_refused_sender = query_state.nodes.iter().any(|node| senders.contains(node));
-        if !is_complete || !are_enough || !has_refused_sender {
+        if !is_complete || !has_enough_replies || !has_refused_sender {
             return Some(RoundResult::AskAgain);
         }
         if query_state.is_older {
@@ -322,13 +327,16 @@ mod tests {
     /// Otherwise such a node would ask forever, and its group would never have a leader.
     #[test]
     fn response_timeout_grows_with_distance_and_after_each_late_response() {
-        for far in [0, 300, 1_200, 2_000].map(Duration::from_millis) {
-            let [first, second] = [0, 1].map(|late| response_timeout(far, late));
-            assert!(first >= RESPONSE_TIMEOUT + 2 * far, "{far:?}: {first:?}");
+        for round_trip in [0, 300, 1_200, 2_000].map(Duration::from_millis) {
+            let [first, second] = [0, 1].map(|timeouts| response_timeout(round_trip, timeouts));
+            assert!(
+                first >= RESPONSE_TIMEOUT + 2 * round_trip,
+                "{round_trip:?}: {first:?}"
+            );
             assert_eq!(second, 2 * first);
         }
-        let far = Duration::from_secs(2);
-        let longest = response_timeout(far, DOUBLED_MAX);
-        assert_eq!(response_timeout(far, u32::MAX), longest);
+        let round_trip = Duration::from_secs(2);
+        let longest = response_timeout(round_trip, DOUBLED_MAX);
+        assert_eq!(response_timeout(round_trip, u32::MAX), longest);
     }
 }

@@ -46,18 +46,18 @@ impl SnapshotTransfers {
         // reference is gone.
         drop(shared);
         let group = self.group;
-        let asked = peers.into_iter().map(|peer| async move {
-            match ask(&peer, group).await {
+        let requests = peers.into_iter().map(|peer| async move {
+            match query_peer(&peer, group).await {
                 RoomResponse::Room(is_free) => Some((peer.node, Some(is_free))),
                 RoomResponse::Unknown => Some((peer.node, None)),
                 RoomResponse::Missing => None,
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }
 
-async fn ask(peer: &Peer, group: GroupId) -> RoomResponse {
+async fn query_peer(peer: &Peer, group: GroupId) -> RoomResponse {
     // Concurrent queries from other groups wait here, and then use the cached response.
     let mut last = peer.room.lock().await;
     let Some(connection) = peer.connection() else {
@@ -69,18 +69,18 @@ async fn ask(peer: &Peer, group: GroupId) -> RoomResponse {
         return last.response;
     }
     let question = TransferMessage::AskRoom { group };
-    let within = response_timeout(connection.rtt(), 0);
-    let (response, kept_for) = match bulk::ask(&connection, &question, within).await {
+    let timeout = response_timeout(connection.rtt(), 0);
+    let (response, ttl) = match bulk::ask(&connection, &question, timeout).await {
         Ok(TransferMessage::Room { is_free }) => (RoomResponse::Room(is_free), CACHE_TTL),
         // Cache only briefly: the node may run another group that asks.
-        Err(BulkError::Refused(why)) if why == bulk::NO_REPLICA => {
+        Err(BulkError::Refused(reason)) if reason == bulk::NO_REPLICA => {
             (RoomResponse::Unknown, CACHE_TTL)
         }
         Err(BulkError::Refused(_)) => (RoomResponse::Unknown, REJECTION_CACHE_TTL),
         Err(BulkError::Queued(_)) => (RoomResponse::Unknown, CACHE_TTL),
         _ => (RoomResponse::Missing, CACHE_TTL),
     };
-    let until = Instant::now() + kept_for;
+    let until = Instant::now() + ttl;
     *last = Some(LastRoom { response, until });
     response
 }

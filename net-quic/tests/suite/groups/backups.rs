@@ -9,16 +9,16 @@ use raft::Raft;
 use std::{future::ready, iter, pin::pin, sync::mpsc};
 use tokio::time::timeout;
 
-/// Its second command waits until it is told to panic.
+/// A state machine whose second command blocks until the test makes it panic.
 struct Failing {
-    begins: mpsc::Sender<()>,
+    started_tx: mpsc::Sender<()>,
     may_end: mpsc::Receiver<()>,
 }
 
 impl StateMachine for Failing {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         if command == b"second" {
-            self.begins.send(()).unwrap();
+            self.started_tx.send(()).unwrap();
             panic!("as the test wants it: {:?}", self.may_end.recv());
         }
         Bytes::new()
@@ -39,10 +39,13 @@ impl StateMachine for Failing {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let hosts = Hosts::start().await;
-    let (begins, begun) = mpsc::channel();
+    let (started_tx, started_rx) = mpsc::channel();
     let (end, may_end) = mpsc::channel();
     let settings = ReplicaSettings::<Raft>::new(GroupId(1), [NodeId(1)]);
-    let machine = Failing { begins, may_end };
+    let machine = Failing {
+        started_tx,
+        may_end,
+    };
     let replica = hosts.hosts[&1].start_replica(settings, Limits::default(), machine);
     let replica = replica.await.unwrap();
     let address = [(NodeId(1), hosts.addresses[&NodeId(1)])];
@@ -51,7 +54,10 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let mut session = session(&client, 1).await;
     session.call("first").await.unwrap();
     let second = tokio::spawn(async move { session.call("second").await });
-    until("the second command is applied", || begun.try_recv().is_ok()).await;
+    until("the second command is applied", || {
+        started_rx.try_recv().is_ok()
+    })
+    .await;
 
     let file = hosts.dir.scratch("a.backup");
     let mut backup = pin!(replica.backup(&file));
@@ -61,11 +67,11 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
         () = ready(()) => {}
     }
     end.send(()).unwrap();
-    let taken = timeout(PATIENCE, backup).await.expect("it ends");
-    let why = taken.expect_err("the state may hold half a command");
+    let result = timeout(PATIENCE, backup).await.expect("it ends");
+    let reason = result.expect_err("the state may hold half a command");
     assert!(
-        matches!(&why, BackupError::NotKept(why) if why == "the node has stopped"),
-        "{why}"
+        matches!(&reason, BackupError::NotKept(reason) if reason == "the node has stopped"),
+        "{reason}"
     );
     assert!(!file.exists());
     second.abort();

@@ -36,9 +36,9 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     let message = thread::spawn(|| io::read_to_string(stderr).unwrap());
     nodes.run(NodeId(2));
     // A quorum needs both nodes, so a response shows that node 1 has started its last group.
-    let began = Instant::now();
-    while let Err(why) = nodes.ask(&["add", "100"]) {
-        assert!(began.elapsed() < Duration::from_secs(120), "{why}");
+    let started_at = Instant::now();
+    while let Err(error) = nodes.ask(&["add", "100"]) {
+        assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
     nodes.run(NodeId(3));
     let rejected = nodes.ask(&["get", "100"]).unwrap_err();
@@ -49,8 +49,8 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
         .args(["--fsize=0", "--pid", &process])
         .status();
     assert!(limit.unwrap().success());
-    let began = Instant::now();
-    while failing.try_wait().unwrap().is_none() && began.elapsed() < Duration::from_secs(60) {
+    let started_at = Instant::now();
+    while failing.try_wait().unwrap().is_none() && started_at.elapsed() < Duration::from_secs(60) {
         // Every node writes every command.
         let _ = nodes.ask(&["add", "1"]);
         sleep(Duration::from_millis(10));
@@ -68,7 +68,10 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     let nodes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
     let mut first = nodes.command(&["run", "1"]);
     let addresses = first.get_args().nth(1).unwrap().to_str().unwrap();
-    let addresses: Vec<_> = addresses.split(',').map(|at| at.parse().unwrap()).collect();
+    let addresses: Vec<_> = addresses
+        .split(',')
+        .map(|address| address.parse().unwrap())
+        .collect();
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
     // Node 1 has lost its promises in group 7, so it may not bootstrap that group again.
     let settings = cluster.host_settings(NodeId(1)).unwrap();
@@ -86,9 +89,9 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     nodes.run_as(NodeId(1), first);
     nodes.run(NodeId(2));
     // A quorum needs both nodes.
-    let began = Instant::now();
-    while let Err(why) = nodes.ask(&["add", "8"]) {
-        assert!(began.elapsed() < Duration::from_secs(120), "{why}");
+    let started_at = Instant::now();
+    while let Err(error) = nodes.ask(&["add", "8"]) {
+        assert!(started_at.elapsed() < Duration::from_secs(120), "{error}");
     }
     until("it reports the group", || {
         let messages = fs::read_to_string(&messages).unwrap();

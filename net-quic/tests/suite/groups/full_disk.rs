@@ -81,8 +81,8 @@ async fn another_node_leads<A: LogProtocol>() {
     for group in GROUPS {
         sessions.push(session(&disks.client, group).await);
         let operator = disks.operator.group(GroupId(group));
-        let led = operator.transfer_leadership(Some(full), PATIENCE).await;
-        assert_eq!(led, Ok(full));
+        let transfer = operator.transfer_leadership(Some(full), PATIENCE).await;
+        assert_eq!(transfer, Ok(full));
     }
     disks.files[&full].take_room();
     let mut sum = 0;
@@ -120,7 +120,7 @@ async fn reads_go_on<A: LogProtocol>() {
         std::future::pending().await
     };
     // The disks fill at different entries, and writes stop once a majority is full.
-    let is_over = || {
+    let is_done = || {
         let full = INITIAL_MEMBERS
             .into_iter()
             .filter(|node| disks.is_full(*node));
@@ -129,7 +129,7 @@ async fn reads_go_on<A: LogProtocol>() {
         full.count() > 1 && leader.is_some_and(|leader| disks.is_full(leader))
     };
     tokio::select! {
-        () = until("most disks are full, and the leader's", is_over) => {}
+        () = until("most disks are full, and the leader's", is_done) => {}
         () = writes => {}
     }
     let sum = reader.call("sum").await.unwrap();

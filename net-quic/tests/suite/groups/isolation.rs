@@ -15,8 +15,8 @@ use net_quic::{
 
 fn state(hosts: &Hosts, id: u16, group: u32) -> Option<GroupState> {
     let groups = hosts.hosts[&id].groups().into_iter();
-    let found = groups.filter(|hosted| hosted.group == GroupId(group));
-    found.map(|hosted| hosted.state).next()
+    let matching = groups.filter(|hosted| hosted.group == GroupId(group));
+    matching.map(|hosted| hosted.state).next()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -24,10 +24,13 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=3).await;
     let client = hosts.client(Role::Client);
-    let (mut one, mut two) = (session(&client, 1).await, session(&client, 2).await);
-    assert_eq!((add(&mut one, 1).await, add(&mut two, 2).await), (1, 2));
-    one.patience = SOON;
-    assert!(one.call("panic").await.is_err());
+    let (mut session_1, mut session_2) = (session(&client, 1).await, session(&client, 2).await);
+    assert_eq!(
+        (add(&mut session_1, 1).await, add(&mut session_2, 2).await),
+        (1, 2)
+    );
+    session_1.patience = SOON;
+    assert!(session_1.call("panic").await.is_err());
     let failed = || {
         let is_failed = |id: &u16| matches!(state(&hosts, *id, 1), Some(GroupState::Failed(why)) if why.contains("as the test"));
         (1..=3).filter(is_failed).collect::<Vec<_>>()
@@ -50,7 +53,7 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
             );
         }
     }
-    assert_eq!(add(&mut two, 3).await, 5);
+    assert_eq!(add(&mut session_2, 3).await, 5);
     assert_eq!(add(&mut session(&client, 3).await, 4).await, 4);
 
     // A stopped replica can be restarted, and reads its records while other groups write. This
@@ -65,7 +68,7 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
         states.any(|state| matches!(state, Some(GroupState::Failed(_))))
     })
     .await;
-    assert_eq!(add(&mut two, 1).await, 6);
+    assert_eq!(add(&mut session_2, 1).await, 6);
 }
 
 /// Otherwise the client would retry it at each new leader until no node was left.
@@ -101,25 +104,25 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     for group in [1, 2, 3, 5] {
         let group = operator.group(GroupId(group));
-        let led = group.transfer_leadership(Some(NodeId(1)), PATIENCE);
-        assert_eq!(led.await, Ok(NodeId(1)));
+        let transfer = group.transfer_leadership(Some(NodeId(1)), PATIENCE);
+        assert_eq!(transfer.await, Ok(NodeId(1)));
     }
-    let mut serving = session(&client, 5).await;
+    let mut healthy_session = session(&client, 5).await;
     for group in 1..=3 {
-        let mut hanging = session(&client, group).await;
-        hanging.patience = SOON / 10;
-        assert!(hanging.call("hang").await.is_err());
+        let mut hung_session = session(&client, group).await;
+        hung_session.patience = SOON / 10;
+        assert!(hung_session.call("hang").await.is_err());
         let group = client.group(GroupId(group));
         let calls = (0..20).map(|caller| {
             let body = Bytes::from_static(b"1");
             group.call(ClientId(caller), Sequence(1), body, SOON / 10)
         });
-        let answers = futures_util::future::join_all(calls).await;
+        let responses = futures_util::future::join_all(calls).await;
         let busy = Ok(Answer::Refused(Refusal::Busy));
-        assert!(answers.contains(&busy), "{answers:?}");
+        assert!(responses.contains(&busy), "{responses:?}");
     }
     for sum in 1..=100 {
-        assert_eq!(add(&mut serving, 1).await, sum);
+        assert_eq!(add(&mut healthy_session, 1).await, sum);
     }
     drop(releases);
 }
@@ -131,14 +134,14 @@ async fn applications_that_hang_leave_the_other_groups_serving() {
     let releases = hosts.start_hanging(1..=4).await;
     hosts.start_groups([5]).await;
     let client = hosts.client(Role::Client);
-    let mut serving = session(&client, 5).await;
+    let mut healthy_session = session(&client, 5).await;
     for group in 1..=4 {
-        let mut hanging = session(&client, group).await;
-        hanging.patience = SOON / 10;
-        assert!(hanging.call("hang").await.is_err());
+        let mut hung_session = session(&client, group).await;
+        hung_session.patience = SOON / 10;
+        assert!(hung_session.call("hang").await.is_err());
     }
     for sum in 1..=100 {
-        assert_eq!(add(&mut serving, 1).await, sum);
+        assert_eq!(add(&mut healthy_session, 1).await, sum);
     }
     drop(releases);
     assert_eq!(add(&mut session(&client, 1).await, 7).await, 7);

@@ -24,9 +24,9 @@ async fn turn(sessions: &mut [Session], before: u64) -> Vec<Duration> {
     let calls = async |session: &mut Session| {
         let mut times = Vec::new();
         for call in 1..=CALLS {
-            let began = Instant::now();
+            let started_at = Instant::now();
             assert_eq!(add(session, 1).await, before + call);
-            times.push(began.elapsed());
+            times.push(started_at.elapsed());
         }
         times
     };
@@ -36,14 +36,17 @@ async fn turn(sessions: &mut [Session], before: u64) -> Vec<Duration> {
 }
 
 /// Sends requests forever.
-async fn insist(mut session: Session, command: Option<&'static str>) {
+async fn call_forever(mut session: Session, command: Option<&'static str>) {
     let Some(command) = command else {
         return future::pending().await;
     };
     session.patience = SOON / 50;
     loop {
-        let answer = session.call(command).await;
-        assert!(answer.is_err() || command == "lag", "{command}: {answer:?}");
+        let response = session.call(command).await;
+        assert!(
+            response.is_err() || command == "lag",
+            "{command}: {response:?}"
+        );
     }
 }
 
@@ -54,29 +57,31 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
     hosts.start_hanging(HEALTHY).await;
     let client = hosts.client(Role::Client);
     let mut sessions = join_all(HEALTHY.map(|group| session(&client, group))).await;
-    let (mut group, mut counted) = (*HEALTHY.end(), 0);
-    let mut seen = COMMANDS.map(|_| Vec::new());
+    let (mut group, mut completed) = (*HEALTHY.end(), 0);
+    let mut latencies_by_round = COMMANDS.map(|_| Vec::new());
     for _ in 0..rounds {
-        for (command, seen) in COMMANDS.into_iter().zip(&mut seen) {
+        for (command, latencies_by_round) in COMMANDS.into_iter().zip(&mut latencies_by_round) {
             group += 1;
             let releases = hosts.start_hanging(group..=group).await;
             let callers = join_all((0..CALLERS).map(|_| session(&client, group))).await;
-            let callers = callers.into_iter().map(|session| insist(session, command));
+            let callers = callers
+                .into_iter()
+                .map(|session| call_forever(session, command));
             let times = tokio::select! {
-                times = turn(&mut sessions, counted) => times,
+                times = turn(&mut sessions, completed) => times,
                 _ = join_all(callers) => unreachable!("they never return"),
             };
-            seen.push([times[times.len() * 99 / 100], times[times.len() - 1]]);
-            counted += CALLS;
+            latencies_by_round.push([times[times.len() * 99 / 100], times[times.len() - 1]]);
+            completed += CALLS;
             drop(releases);
             hosts.replicas.retain(|(_, other), _| *other != group);
         }
     }
-    for (command, seen) in COMMANDS.into_iter().zip(seen) {
+    for (command, latencies_by_round) in COMMANDS.into_iter().zip(latencies_by_round) {
         let [p99, longest] = [0, 1].map(|figure| {
-            let mut turns: Vec<_> = seen.iter().map(|turn| turn[figure]).collect();
-            turns.sort_unstable();
-            turns[rounds / 2]
+            let mut samples: Vec<_> = latencies_by_round.iter().map(|turn| turn[figure]).collect();
+            samples.sort_unstable();
+            samples[rounds / 2]
         });
         let other = command.unwrap_or("idle");
         println!("{other}: p99 {p99:.1?}, longest {longest:.1?}; medians of {rounds} turns");

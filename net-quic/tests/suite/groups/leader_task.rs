@@ -43,23 +43,23 @@ impl Tasks {
     }
 
     /// Waits until exactly one task runs, in an epoch later than `after` that its node leads.
-    async fn only<'a, A: LogProtocol>(
+    async fn wait_for_single_task<'a, A: LogProtocol>(
         &self,
         after: Epoch,
         replica: impl Fn(NodeId) -> &'a ReplicaNode<A>,
     ) -> (NodeId, Epoch) {
-        let found = Mutex::new(None);
+        let active_node = Mutex::new(None);
         until("exactly one task runs, at the leader", || {
             let running: Vec<_> = self.0.lock().unwrap().iter().copied().collect();
             let [(node, epoch)] = running[..] else {
                 return false;
             };
-            *found.lock().unwrap() = Some((node, epoch));
-            let known = replica(node).progress().leadership;
-            epoch > after && (known.leader, known.epoch) == (Some(node), epoch)
+            *active_node.lock().unwrap() = Some((node, epoch));
+            let leadership = replica(node).progress().leadership;
+            epoch > after && (leadership.leader, leadership.epoch) == (Some(node), epoch)
         })
         .await;
-        found.into_inner().unwrap().unwrap()
+        active_node.into_inner().unwrap().unwrap()
     }
 }
 
@@ -73,7 +73,9 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
         supervisors.push((*group, tasks[*group as usize - 1].spawn(replica)));
     }
     let first_group = |node: NodeId| &hosts.replicas[&(node.0, 1)];
-    let (leader, epoch) = tasks[0].only(Epoch::ZERO, first_group).await;
+    let (leader, epoch) = tasks[0]
+        .wait_for_single_task(Epoch::ZERO, first_group)
+        .await;
 
     let operator = hosts.client(Role::Operator).group(GroupId(1));
     let target = Some(NodeId(leader.0 % 3 + 1));
@@ -86,7 +88,7 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
         {}
     };
     timeout(PATIENCE, transfer).await.unwrap();
-    tasks[0].only(epoch, first_group).await;
+    tasks[0].wait_for_single_task(epoch, first_group).await;
 
     hosts.replicas.retain(|(_, group), _| *group != 1);
     for (_, supervisor) in supervisors.into_iter().filter(|(group, _)| *group == 1) {
@@ -94,7 +96,9 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
     }
     assert!(tasks[0].0.lock().unwrap().is_empty());
     let second_group = |node: NodeId| &hosts.replicas[&(node.0, 2)];
-    tasks[1].only(Epoch::ZERO, second_group).await;
+    tasks[1]
+        .wait_for_single_task(Epoch::ZERO, second_group)
+        .await;
 }
 
 /// A Multi-Paxos election appends no entry, and the task must not wait for a client's command.
@@ -103,7 +107,9 @@ async fn a_task_starts_in_an_idle_multi_paxos_group() {
     let mut cluster = TestCluster::<MultiPaxos, _>::start(1, |_, _| Sum::default()).await;
     let tasks = Tasks::default();
     let supervisor = tasks.spawn(cluster.node(NodeId(1)));
-    tasks.only(Epoch::ZERO, |node| cluster.node(node)).await;
+    tasks
+        .wait_for_single_task(Epoch::ZERO, |node| cluster.node(node))
+        .await;
     cluster.stop(NodeId(1)).await;
     timeout(PATIENCE, supervisor).await.unwrap().unwrap();
     assert!(tasks.0.lock().unwrap().is_empty());

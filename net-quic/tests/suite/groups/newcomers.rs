@@ -59,22 +59,22 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         }
         // Wait for the record: a host that has never seen the old disk would accept the new one as the
         // initial member's.
-        let met = cluster.data(NodeId(1)).join("groups/met/founding");
+        let disks_file = cluster.data(NodeId(1)).join("groups/met/founding");
         until("node 1 has met node 3", || {
-            fs::read_to_string(&met).is_ok_and(|met| met.contains("disk 3"))
+            fs::read_to_string(&disks_file).is_ok_and(|contents| contents.contains("disk 3"))
         })
         .await;
 
-        let [one, two, three] = [1, 2, 3].map(NodeId);
-        replicas.retain(|(node, _), _| *node != three);
-        hosts.remove(&three).unwrap().shutdown().await;
-        fs::remove_dir_all(cluster.data(three)).unwrap();
-        let settings = cluster.host_settings(three).unwrap();
-        let disk = node::init(&cluster.data(three), settings.cluster, three).unwrap();
-        let with = || member(three, disk, cluster.address(NodeId(3)));
+        let [node_1, node_2, node_3] = [1, 2, 3].map(NodeId);
+        replicas.retain(|(node, _), _| *node != node_3);
+        hosts.remove(&node_3).unwrap().shutdown().await;
+        fs::remove_dir_all(cluster.data(node_3)).unwrap();
+        let settings = cluster.host_settings(node_3).unwrap();
+        let disk = node::init(&cluster.data(node_3), settings.cluster, node_3).unwrap();
+        let new_member = || member(node_3, disk, cluster.address(NodeId(3)));
         let operator = |group| cluster.operator().unwrap().group(group);
         let of_group = operator(GROUP);
-        made(|left| of_group.readmit(with(), left)).await;
+        made(|remaining| of_group.readmit(new_member(), remaining)).await;
         sleep(PORT_RELEASE).await;
         let host = cluster.start_host(settings).await.unwrap();
         // The program starts as usual.
@@ -85,28 +85,28 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
                 ReplicaSettings::new(group, INITIAL_MEMBERS),
             )
             .await;
-            replicas.insert((three, group), replica);
+            replicas.insert((node_3, group), replica);
         }
-        made(|left| of_group.promote(three, left)).await;
+        made(|remaining| of_group.promote(node_3, remaining)).await;
 
         // The new disk connects before group 0 knows its members.
-        replicas.retain(|(node, _), _| *node != one);
-        hosts.remove(&one).unwrap().shutdown().await;
+        replicas.retain(|(node, _), _| *node != node_1);
+        hosts.remove(&node_1).unwrap().shutdown().await;
         sleep(PORT_RELEASE).await;
-        let settings = cluster.host_settings(one).unwrap();
-        hosts.insert(one, cluster.start_host(settings).await.unwrap());
+        let settings = cluster.host_settings(node_1).unwrap();
+        hosts.insert(node_1, cluster.start_host(settings).await.unwrap());
         for group in groups {
             if group == GroupId(0) {
-                let is_connected = || hosts[&one].round_trips().contains_key(&three);
+                let is_connected = || hosts[&node_1].round_trips().contains_key(&node_3);
                 until("the new disk is connected", is_connected).await;
             }
             let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
-            let replica = start(&cluster, &hosts[&one], settings).await;
-            replicas.insert((one, group), replica);
+            let replica = start(&cluster, &hosts[&node_1], settings).await;
+            replicas.insert((node_1, group), replica);
         }
         assert_eq!(add(&mut readmitted, 1).await, 2);
         for group in groups {
-            let replica = replicas.remove(&(two, group)).unwrap();
+            let replica = replicas.remove(&(node_2, group)).unwrap();
             replica.shutdown().await.unwrap();
         }
         assert_eq!(add(&mut readmitted, 1).await, 3);
@@ -119,10 +119,10 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
 
             // Once the group readmits it, its vote counts there too.
             let settings = ReplicaSettings::new(*group, INITIAL_MEMBERS);
-            let replica = start(&cluster, &hosts[&two], settings).await;
+            let replica = start(&cluster, &hosts[&node_2], settings).await;
             let operator = operator(*group);
-            made(|left| operator.readmit(with(), left)).await;
-            made(|left| operator.promote(three, left)).await;
+            made(|remaining| operator.readmit(new_member(), remaining)).await;
+            made(|remaining| operator.promote(node_3, remaining)).await;
             replica.shutdown().await.unwrap();
             forgotten.patience = PATIENCE;
             assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
@@ -131,7 +131,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     });
 }
 
-/// It has lost its promises, like a host with a blank disk.
+/// A restarted in-memory host has lost its promises, like a host with a blank disk.
 #[test]
 fn a_host_in_memory_does_not_vote_again_after_a_restart() {
     in_virtual_time(async {
@@ -146,7 +146,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
             let replica = host.start_replica(settings, Limits::default(), Sum::default());
             (replica.await.unwrap(), host)
         };
-        let [one, two, three] = INITIAL_MEMBERS;
+        let [node_1, node_2, node_3] = INITIAL_MEMBERS;
         let mut hosts = BTreeMap::new();
         for node in INITIAL_MEMBERS {
             hosts.insert(node, start(node).await);
@@ -156,22 +156,22 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
             Client::connect(addresses.clone(), &identity, Default::default(), None).unwrap();
         let mut session = session(&client, GROUP.0).await;
         assert_eq!(add(&mut session, 1).await, 1);
-        let meets = |host: &Host| host.round_trips().contains_key(&three);
-        until("they have met", || meets(&hosts[&one].1)).await;
+        let is_connected = |host: &Host| host.round_trips().contains_key(&node_3);
+        until("they have met", || is_connected(&hosts[&node_1].1)).await;
 
-        let (replica, host) = hosts.remove(&three).unwrap();
+        let (replica, host) = hosts.remove(&node_3).unwrap();
         drop(replica);
         host.shutdown().await;
-        until("the loss is noticed", || !meets(&hosts[&one].1)).await;
+        until("the loss is noticed", || !is_connected(&hosts[&node_1].1)).await;
         sleep(PORT_RELEASE).await;
-        hosts.insert(three, start(three).await);
-        until("it is connected again", || meets(&hosts[&one].1)).await;
+        hosts.insert(node_3, start(node_3).await);
+        until("it is connected again", || is_connected(&hosts[&node_1].1)).await;
         assert_eq!(add(&mut session, 1).await, 2);
         // The next leader needs another node's vote.
         let group = client.group(GROUP);
-        let led = group.transfer_leadership(Some(two), PATIENCE).await;
-        assert_eq!(led, Ok(two));
-        let (replica, host) = hosts.remove(&two).unwrap();
+        let transfer = group.transfer_leadership(Some(node_2), PATIENCE).await;
+        assert_eq!(transfer, Ok(node_2));
+        let (replica, host) = hosts.remove(&node_2).unwrap();
         drop(replica);
         host.shutdown().await;
         session.patience = Duration::from_secs(2);
@@ -186,7 +186,7 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     for id in [1, 2] {
         let file = hosts.data(id).join("groups/met/founding");
         until("it has met node 3", || {
-            fs::read_to_string(&file).is_ok_and(|met| met.contains("disk 3"))
+            fs::read_to_string(&file).is_ok_and(|contents| contents.contains("disk 3"))
         })
         .await;
     }
@@ -250,9 +250,9 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
     )
     .await;
-    let with = member(node, replica.disk(), address);
-    made(|left| operator.add_learner(with.clone(), left)).await;
-    made(|left| operator.promote(node, left)).await;
+    let new_member = member(node, replica.disk(), address);
+    made(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
+    made(|remaining| operator.promote(node, remaining)).await;
     hosts.insert(node, (replica, host));
 
     // A lost disk.
@@ -263,8 +263,8 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     fs::remove_dir_all(cluster.data(node)).unwrap();
     let settings = cluster.host_settings(node).unwrap();
     let disk = node::init(&cluster.data(node), settings.cluster, node).unwrap();
-    let with = member(node, disk, cluster.address(NodeId(3)));
-    made(|left| operator.readmit(with.clone(), left)).await;
+    let new_member = member(node, disk, cluster.address(NodeId(3)));
+    made(|remaining| operator.readmit(new_member.clone(), remaining)).await;
     until("the port is free", || {
         UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
     })
@@ -276,7 +276,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
     )
     .await;
-    made(|left| operator.promote(node, left)).await;
+    made(|remaining| operator.promote(node, remaining)).await;
     hosts.insert(node, (replica, host));
 
     // A quorum is three of four, so both new disks must vote.
@@ -296,23 +296,23 @@ async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
         let settings = ReplicaSettings::joining(group, INITIAL_MEMBERS);
         hosts.try_start(4, settings).await.unwrap();
         let disk = hosts.replicas[&(4, group.0)].disk();
-        let with = member(node, disk, hosts.addresses[&node]);
+        let new_member = member(node, disk, hosts.addresses[&node]);
         let operator = hosts.client(Role::Operator).group(group);
-        made(|left| operator.add_learner(with.clone(), left)).await;
-        made(|left| operator.promote(node, left)).await;
+        made(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
+        made(|remaining| operator.promote(node, remaining)).await;
     }
 }
 
-/// Its log still lists the previous disk. If it rejected the leader's messages, it would never
-/// learn of the new one.
+/// The lagging host's log still lists the previous disk. If the host rejected the leader's
+/// messages, it would never learn of the new disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_new_one() {
     let mut hosts = Hosts::start().await;
     let (groups, four) = ([GroupId(0), GROUP], NodeId(4));
     let names_its_disk = |hosts: &Hosts, group: GroupId| {
         let members = hosts.replicas[&(1, group.0)].group();
-        let named = members.and_then(|members| Some(members.member(four)?.disk));
-        named == Some(hosts.replicas[&(4, group.0)].disk())
+        let member_disk = members.and_then(|members| Some(members.member(four)?.disk));
+        member_disk == Some(hosts.replicas[&(4, group.0)].disk())
     };
     hosts.start_groups(groups.map(|group| group.0)).await;
     add_fourth(&mut hosts, groups).await;
@@ -332,7 +332,7 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
     let operator = hosts.client(Role::Operator);
     for group in groups {
         let operator = operator.group(group);
-        made(|left| operator.remove(four, left)).await;
+        made(|remaining| operator.remove(four, remaining)).await;
     }
     hosts.stop(4).await;
     let is_free = |address| UdpSocket::bind(address).is_ok();
@@ -341,9 +341,9 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
     for group in groups {
         let operator = operator.group(group);
         // A busy machine may elect another leader meanwhile.
-        let led =
+        let transfer =
             async { while operator.transfer_leadership(Some(four), PATIENCE).await != Ok(four) {} };
-        tokio::time::timeout(PATIENCE, led).await.unwrap();
+        tokio::time::timeout(PATIENCE, transfer).await.unwrap();
     }
 
     until("the port is free", || is_free(hosts.addresses[&NodeId(1)])).await;

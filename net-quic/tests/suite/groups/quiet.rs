@@ -27,8 +27,8 @@ async fn start(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Ra
     started.await.unwrap()
 }
 
-/// They share a log that is truncated only from the front, so a few entries without a snapshot
-/// would pin it forever.
+/// The groups share a log that is truncated only from the front, so a few entries without a
+/// snapshot would pin it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_group_does_not_keep_the_log_of_all() {
     let cluster = TestDir::formatted_separately(1);
@@ -50,12 +50,12 @@ async fn a_quiet_group_does_not_keep_the_log_of_all() {
     let quiet = start(&host, QUIET, 1 << 30).await;
     let busy = start(&host, BUSY, 32 << 10).await;
     let client = cluster.client().unwrap();
-    let mut rarely = session(&client, QUIET).await;
-    assert_eq!(add(&mut rarely, 7).await, 7);
+    let mut quiet_session = session(&client, QUIET).await;
+    assert_eq!(add(&mut quiet_session, 7).await, 7);
 
-    let mut often = session(&client, BUSY).await;
+    let mut busy_session = session(&client, BUSY).await;
     for _ in 0..100 {
-        often.call(format!("{:04096}", 1)).await.unwrap();
+        busy_session.call(format!("{:04096}", 1)).await.unwrap();
     }
     let segments = || wal::inspect(&dir).map_or(0, |log| log.segments.len());
     until("the log is short", || (1..=4).contains(&segments())).await;
@@ -64,6 +64,6 @@ async fn a_quiet_group_does_not_keep_the_log_of_all() {
 
     let host = Host::start(settings()).await.unwrap();
     let _quiet = start(&host, QUIET, 1 << 30).await;
-    assert_eq!(add(&mut rarely, 1).await, 8, "nothing is lost");
+    assert_eq!(add(&mut quiet_session, 1).await, 8, "nothing is lost");
     host.shutdown().await;
 }

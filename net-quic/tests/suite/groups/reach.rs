@@ -8,7 +8,7 @@ use net_quic::{Client, Limits, Role, member, node::ReplicaSettings};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let mut hosts = Hosts::start().await;
-    let known = hosts.addresses.clone();
+    let initial_addresses = hosts.addresses.clone();
     hosts.start_groups([0, 7]).await;
     hosts.dir.format(NodeId(4));
     hosts.start_host(4).await;
@@ -17,13 +17,13 @@ async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let disk = hosts.replicas[&(4, 7)].disk();
     let four = member(NodeId(4), disk, hosts.addresses[&NodeId(4)]);
     let operator = hosts.client(Role::Operator).group(GroupId(7));
-    made(|left| operator.add_learner(four.clone(), left)).await;
-    made(|left| operator.promote(NodeId(4), left)).await;
-    let led = operator.transfer_leadership(Some(NodeId(4)), PATIENCE);
-    assert_eq!(led.await, Ok(NodeId(4)));
+    made(|remaining| operator.add_learner(four.clone(), remaining)).await;
+    made(|remaining| operator.promote(NodeId(4), remaining)).await;
+    let transfer = operator.transfer_leadership(Some(NodeId(4)), PATIENCE);
+    assert_eq!(transfer.await, Ok(NodeId(4)));
 
     let identity = hosts.dir.authority().issue(Role::Client).unwrap();
-    let client = Client::connect(known, &identity, Limits::default(), None).unwrap();
+    let client = Client::connect(initial_addresses, &identity, Limits::default(), None).unwrap();
     assert_eq!(add(&mut session(&client, 0).await, 1).await, 1);
     assert_eq!(add(&mut session(&client, 7).await, 2).await, 2);
 }

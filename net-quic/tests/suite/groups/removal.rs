@@ -30,12 +30,12 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
                 .iter()
                 .all(|hosted| hosted.group != GROUP)
         );
-        let again = hosts
+        let restart = hosts
             .try_start(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await;
         assert!(
-            matches!(again, Err(StartError::Removed { .. })),
-            "{again:?}"
+            matches!(restart, Err(StartError::Removed { .. })),
+            "{restart:?}"
         );
         let joining = || ReplicaSettings::joining(GROUP, INITIAL_MEMBERS);
         hosts.try_start(3, joining()).await.unwrap();
@@ -63,10 +63,10 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         assert_eq!(&decided[..], b"2");
         let replica = &hosts.replicas[&(3, 7)];
         assert_ne!(replica.disk(), hosts.hosts[&3].disk());
-        let with = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
+        let new_member = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
         let group = operator.group(GROUP);
-        made(|left| group.readmit(with.clone(), left)).await;
-        made(|left| group.promote(NodeId(3), left)).await;
+        made(|remaining| group.readmit(new_member.clone(), remaining)).await;
+        made(|remaining| group.promote(NodeId(3), remaining)).await;
         hosts
             .replicas
             .remove(&(2, 7))
@@ -76,7 +76,8 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
             .unwrap();
         assert_eq!(add(&mut seven, 1).await, 3);
 
-        // It keeps its identity across a restart, also towards a node that has missed the change.
+        // The new replica keeps its identity across a restart, even for a peer that has missed the
+        // change.
         hosts.stop(3).await;
         hosts.start_host(3).await;
         hosts.try_start(3, joining()).await.unwrap();
@@ -108,14 +109,14 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     // No member is left that could add a replica.
     let as_initial_member = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
     let rejected = hosts.try_start(1, as_initial_member).await.unwrap_err();
-    let why = rejected.to_string();
-    assert!(why.contains("a new group ID"), "{why}");
+    let reason = rejected.to_string();
+    assert!(reason.contains("a new group ID"), "{reason}");
     hosts.stop(1).await;
     hosts.start_host(1).await;
-    let left: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();
-    assert_eq!(left, [GroupId(8)]);
-    let mut gone = client.group(GROUP).session(SOON / 10).await;
-    assert!(gone.as_mut().is_err(), "no node has it");
+    let remaining: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();
+    assert_eq!(remaining, [GroupId(8)]);
+    let mut removed_session = client.group(GROUP).session(SOON / 10).await;
+    assert!(removed_session.as_mut().is_err(), "no node has it");
     let first = hosts.hosts[&1].remove(GroupId(0)).await;
     assert!(matches!(first, Err(StartError::Permanent { .. })));
 }

@@ -41,8 +41,8 @@ async fn a_replica_keeps_the_limit_of_sessions_with_which_it_began() {
     let _second = session(&client, 1).await;
     let mut third = session(&client, 1).await;
     for id in 1..=3 {
-        let kept = hosts.data(id).join("groups/1/sessions");
-        until("the limit is kept", || kept.exists()).await;
+        let limit_file = hosts.data(id).join("groups/1/sessions");
+        until("the limit is kept", || limit_file.exists()).await;
         let replica = hosts.replicas.remove(&(id, 1)).unwrap();
         replica.shutdown().await.unwrap();
     }

@@ -25,21 +25,21 @@ async fn syncs_a_call(hosts: &Hosts, first: u32, groups: u32) -> f64 {
             .map(|host| host.syncs().unwrap())
             .sum::<u64>()
     };
-    let (before, began) = (syncs(), Instant::now());
-    let mut calling = JoinSet::new();
+    let (before, started_at) = (syncs(), Instant::now());
+    let mut call_tasks = JoinSet::new();
     for mut session in sessions {
-        calling.spawn(async move {
+        call_tasks.spawn(async move {
             for _ in 0..CALLS {
                 add(&mut session, 1).await;
             }
         });
     }
-    while let Some(called) = calling.join_next().await {
-        called.unwrap();
+    while let Some(result) = call_tasks.join_next().await {
+        result.unwrap();
     }
     let calls = (u64::from(GROUPS) * CALLS) as f64;
     let syncs = (syncs() - before) as f64 / calls;
-    let rate = calls / began.elapsed().as_secs_f64();
+    let rate = calls / started_at.elapsed().as_secs_f64();
     println!("{groups} groups: {syncs:.3} syncs a call, {rate:.0} calls a second");
     syncs
 }
@@ -49,24 +49,27 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=GROUPS + 1).await;
     syncs_a_call(&hosts, GROUPS + 1, 1).await;
-    let many = syncs_a_call(&hosts, 1, GROUPS).await;
+    let with_many_groups = syncs_a_call(&hosts, 1, GROUPS).await;
     // Three nodes force each request to disk, so without sharing it would take three syncs. The
     // faster the disk, the fewer requests share one.
-    assert!(many < 2.5, "{many} syncs a call");
+    assert!(with_many_groups < 2.5, "{with_many_groups} syncs a call");
 
-    let kept = |group| {
-        let kept = fs::read_dir(hosts.data(1).join(format!("groups/{group}/snapshots")));
-        kept.is_ok_and(|mut kept| kept.next().is_some())
+    let has_snapshot = |group| {
+        let entries = fs::read_dir(hosts.data(1).join(format!("groups/{group}/snapshots")));
+        entries.is_ok_and(|mut entries| entries.next().is_some())
     };
-    until("every group has kept a snapshot", || (1..=GROUPS).all(kept)).await;
+    until("every group has kept a snapshot", || {
+        (1..=GROUPS).all(has_snapshot)
+    })
+    .await;
     for id in 1..=3 {
         hosts.stop(id).await;
     }
     for id in 1..=3 {
         hosts.start_host(id).await;
-        let found = hosts.hosts[&id].groups();
-        assert_eq!(found.len() as u32, GROUPS + 1);
-        assert!(found.iter().all(|hosted| {
+        let hosted_groups = hosts.hosts[&id].groups();
+        assert_eq!(hosted_groups.len() as u32, GROUPS + 1);
+        assert!(hosted_groups.iter().all(|hosted| {
             let is_raft = hosted.protocol.as_deref() == Some("raft");
             is_raft && hosted.state == GroupState::Stopped && hosted.founders.is_some()
         }));
@@ -77,9 +80,9 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     for group in 1..=GROUPS {
         assert_eq!(add(&mut session(&client, group).await, 0).await, CALLS);
     }
-    let kept = hosts.hosts[&1].groups().pop().unwrap();
+    let last_group = hosts.hosts[&1].groups().pop().unwrap();
     assert_eq!(
-        (kept.group, kept.state),
+        (last_group.group, last_group.state),
         (GroupId(GROUPS + 1), GroupState::Stopped)
     );
     hosts.start_groups([GROUPS + 1]).await;

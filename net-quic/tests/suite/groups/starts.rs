@@ -70,17 +70,19 @@ async fn bootstrap(host: &Host, group: GroupId) -> Result<ReplicaNode<Raft>, Sta
 /// replica runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes() {
-    let alone = Alone::new();
-    let host = alone.host().await;
+    let single_host = Alone::new();
+    let host = single_host.host().await;
     let replica = bootstrap(&host, GROUP).await.unwrap();
     replica.wait_until_ready().await.unwrap();
     replica.shutdown().await.unwrap();
 
-    alone.files.hold(GROUP.0);
-    let waits = until("the disk is waited for", || alone.files.is_waited_for());
+    single_host.files.hold(GROUP.0);
+    let disk_blocked = until("the disk is waited for", || {
+        single_host.files.is_waited_for()
+    });
     tokio::select! {
         ended = host.remove(GROUP) => panic!("{ended:?}"),
-        () = waits => {}
+        () = disk_blocked => {}
     }
     let early = bootstrap(&host, GROUP).await;
     assert!(
@@ -88,33 +90,36 @@ async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes()
         "{early:?}"
     );
 
-    alone.files.release();
+    single_host.files.release();
     until("the group is gone", || host.groups().is_empty()).await;
-    let late = bootstrap(&host, GROUP).await;
-    assert!(matches!(late, Err(StartError::Removed { .. })), "{late:?}");
+    let late_start = bootstrap(&host, GROUP).await;
+    assert!(
+        matches!(late_start, Err(StartError::Removed { .. })),
+        "{late_start:?}"
+    );
     host.shutdown().await;
 }
 
 /// An operator has cleaned up, or copied the data directory without its subdirectories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_replica_stays_removed_without_its_tombstone() {
-    let alone = Alone::new();
-    let host = alone.host().await;
+    let single_host = Alone::new();
+    let host = single_host.host().await;
     let replica = bootstrap(&host, GROUP).await.unwrap();
     replica.wait_until_ready().await.unwrap();
     replica.shutdown().await.unwrap();
     host.remove(GROUP).await.unwrap();
     host.shutdown().await;
-    fs::remove_dir_all(alone.data().join("groups/7")).unwrap();
+    fs::remove_dir_all(single_host.data().join("groups/7")).unwrap();
 
-    let host = alone.host().await;
+    let host = single_host.host().await;
     let joining = || {
         let settings = ReplicaSettings::<Raft>::joining(GROUP, [NodeId(2)]);
         host.start_replica(settings, Limits::default(), Sum::default())
     };
     for refused in [bootstrap(&host, GROUP).await, joining().await] {
-        let why = refused.unwrap_err().to_string();
-        assert!(why.contains("groups/7/founding is missing"), "{why}");
+        let reason = refused.unwrap_err().to_string();
+        assert!(reason.contains("groups/7/founding is missing"), "{reason}");
     }
     // The remedy that the error names.
     host.remove(GROUP).await.unwrap();
@@ -129,58 +134,61 @@ async fn a_removed_replica_stays_removed_without_its_tombstone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_was_shut_down_starts_again_immediately() {
-    let alone = Alone::new();
-    let host = alone.host().await;
+    let single_host = Alone::new();
+    let host = single_host.host().await;
     // Spawn a task, which may run before any other task learns that the replica has stopped.
-    let again = tokio::spawn(async move {
+    let restarts = tokio::spawn(async move {
         for _ in 0..100 {
             let replica = bootstrap(&host, GROUP).await.unwrap();
             replica.shutdown().await.unwrap();
         }
         host.shutdown().await;
     });
-    again.await.unwrap();
+    restarts.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
-    let alone = Alone::new();
-    let host = alone.host().await;
-    alone.files.hold(GROUP.0);
-    let starting = tokio::spawn({
+    let single_host = Alone::new();
+    let host = single_host.host().await;
+    single_host.files.hold(GROUP.0);
+    let start_task = tokio::spawn({
         let host = host.clone();
         async move { bootstrap(&host, GROUP).await.map(drop) }
     });
-    until("the disk is waited for", || alone.files.is_waited_for()).await;
+    until("the disk is waited for", || {
+        single_host.files.is_waited_for()
+    })
+    .await;
 
     let mut shutdown = pin!(host.clone().shutdown());
     assert!(shutdown.as_mut().now_or_never().is_none(), "it waits");
-    let late = bootstrap(&host, GroupId(8)).await;
+    let late_start = bootstrap(&host, GroupId(8)).await;
     assert!(
-        matches!(late, Err(StartError::ShuttingDown { .. })),
-        "{late:?}"
+        matches!(late_start, Err(StartError::ShuttingDown { .. })),
+        "{late_start:?}"
     );
     drop(host);
-    alone.files.release();
+    single_host.files.release();
     shutdown.await;
-    let started = starting.await.unwrap();
+    let started = start_task.await.unwrap();
     assert!(
         matches!(started, Err(StartError::ShuttingDown { .. })),
         "{started:?}"
     );
     // The log is no longer locked.
-    alone.host().await.shutdown().await;
+    single_host.host().await.shutdown().await;
 }
 
 /// A web server keeps clones in its state, and may start another host with new settings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left() {
-    let alone = Alone::new();
-    let host = alone.host().await;
+    let single_host = Alone::new();
+    let host = single_host.host().await;
     let replica = bootstrap(&host, GROUP).await.unwrap();
     let clone = host.clone();
     host.shutdown().await;
-    alone.host().await.shutdown().await;
+    single_host.host().await.shutdown().await;
 
     assert_eq!(clone.syncs(), None);
     let removed = clone.remove(GROUP).await;
@@ -193,33 +201,33 @@ async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_that_a_removal_has_left_are_deleted_later() {
-    let alone = Alone::new();
-    let host = alone.host().await;
-    let (other, left) = (GroupId(8), |group| {
-        fs::read_dir(alone.snapshots(group)).unwrap().count()
+    let single_host = Alone::new();
+    let host = single_host.host().await;
+    let (other, snapshot_count) = (GroupId(8), |group| {
+        fs::read_dir(single_host.snapshots(group)).unwrap().count()
     });
     for group in [GROUP, other] {
         let replica = bootstrap(&host, group).await.unwrap();
         replica.wait_until_ready().await.unwrap();
         replica.shutdown().await.unwrap();
-        fs::write(alone.snapshots(group).join("one.snapshot"), "").unwrap();
-        alone.files.keep_snapshot();
+        fs::write(single_host.snapshots(group).join("one.snapshot"), "").unwrap();
+        single_host.files.keep_snapshot();
         let failed = host.remove(group).await;
         assert!(matches!(failed, Err(StartError::Log(_))), "{failed:?}");
-        assert_eq!(left(group), 1);
+        assert_eq!(snapshot_count(group), 1);
     }
     // The next replica deletes the leftover snapshots.
     let settings = ReplicaSettings::<Raft>::joining(other, [NodeId(2)]);
     let joining = host.start_replica(settings, Limits::default(), Sum::default());
     let joining = joining.await.unwrap();
-    assert_eq!(left(other), 0);
+    assert_eq!(snapshot_count(other), 0);
 
     // So does the next start of the host.
     joining.shutdown().await.unwrap();
     host.shutdown().await;
-    let host = alone.host().await;
-    assert_eq!(left(GROUP), 0);
-    let listed: Vec<_> = host.groups().iter().map(|hosted| hosted.group).collect();
-    assert_eq!(listed, [other]);
+    let host = single_host.host().await;
+    assert_eq!(snapshot_count(GROUP), 0);
+    let group_ids: Vec<_> = host.groups().iter().map(|hosted| hosted.group).collect();
+    assert_eq!(group_ids, [other]);
     host.shutdown().await;
 }

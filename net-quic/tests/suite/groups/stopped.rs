@@ -44,8 +44,8 @@ fn sum(sum: &str) -> Answer {
 }
 
 /// The files of the log, oldest first.
-fn segments(alone: &Alone) -> Vec<OsString> {
-    let files = fs::read_dir(alone.data()).unwrap();
+fn segments(single_host: &Alone) -> Vec<OsString> {
+    let files = fs::read_dir(single_host.data()).unwrap();
     let names = files.map(|file| file.unwrap().file_name());
     let mut segments: Vec<_> = names
         .filter(|name| name.to_string_lossy().ends_with(".wal"))
@@ -59,10 +59,10 @@ fn segments(alone: &Alone) -> Vec<OsString> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     const SILENT: [u32; 2] = [1, 3];
-    let alone = Alone::new();
+    let single_host = Alone::new();
     let host = || {
-        alone.host_with(Durability::Fsync {
-            dir: alone.data(),
+        single_host.host_with(Durability::Fsync {
+            dir: single_host.data(),
             options: wal::Options {
                 segment_bytes: 16 << 10,
                 ..wal::Options::default()
@@ -78,7 +78,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
             assert_eq!(add(&silent, start_number, 7).await, sum(&expected));
             silent.shutdown().await.unwrap();
         }
-        let newest = segments(&alone).pop();
+        let newest = segments(&single_host).pop();
         if start_number == 2 {
             running.shutdown().await;
             running = host().await;
@@ -88,7 +88,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
             for sequence in 1.. {
                 let added = add(&busy, 1_000_000 * start_number + sequence, 0).await;
                 assert_eq!(added, sum("0"));
-                if segments(&alone).first() > newest.as_ref() {
+                if segments(&single_host).first() > newest.as_ref() {
                     return;
                 }
             }
@@ -116,8 +116,8 @@ fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let alone = Alone::new();
-        let host = alone.host().await;
+        let single_host = Alone::new();
+        let host = single_host.host().await;
         let (mut replicas, mut releases) = (Vec::new(), Vec::new());
         for group in 1..=3 {
             let (release, released) = mpsc::channel::<()>();
@@ -139,8 +139,8 @@ fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
 
         // This is not a performance bound: shutdown would hang forever if it needed the blocking
         // pool.
-        let ended = timeout(3 * PATIENCE, host.shutdown()).await;
-        ended.expect("the host ends");
+        let result = timeout(3 * PATIENCE, host.shutdown()).await;
+        result.expect("the host ends");
         healthy.shutdown().await.expect("its application is well");
         for replica in replicas {
             let error = replica.shutdown().await.expect_err("it hangs").to_string();

@@ -36,16 +36,19 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     for (id, node) in (1..=3).zip(nodes) {
         node.shutdown().await.unwrap();
         hosts.start_host(id).await;
-        let found = hosts.hosts[&id].groups();
-        assert_eq!(found[0].founders.as_deref(), Some(&INITIAL_MEMBERS[..]));
+        let hosted_groups = hosts.hosts[&id].groups();
+        assert_eq!(
+            hosted_groups[0].founders.as_deref(),
+            Some(&INITIAL_MEMBERS[..])
+        );
         let settings = ReplicaSettings::new(GroupId(0), INITIAL_MEMBERS);
         hosts.try_start(id, settings).await.unwrap();
         assert_eq!(add(&mut session, 1).await, 1 + u64::from(id));
     }
     hosts.start_groups([1]).await;
     let other = client.group(GroupId(1)).session(PATIENCE / 20).await;
-    let why = other.unwrap_err().to_string();
-    assert!(why.contains("only one group"), "{why}");
+    let reason = other.unwrap_err().to_string();
+    assert!(reason.contains("only one group"), "{reason}");
     until("it has records of that group", || {
         hosts.replicas[&(1, 1)].status().durable > Lsn::ZERO
     })
@@ -53,23 +56,23 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     // A single-group node would silently leave the other groups without a replica.
     hosts.stop(1).await;
     let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
-    let why = started.await.unwrap_err().to_string();
+    let reason = started.await.unwrap_err().to_string();
     assert!(
-        why.contains("1 more groups, the first of which is 1"),
-        "{why}"
+        reason.contains("1 more groups, the first of which is 1"),
+        "{reason}"
     );
     let rejected = || {
         let survivor = Survivor::read::<Raft>(&hosts.data(1));
-        let why = survivor.unwrap_err().to_string();
-        assert!(why.contains("1 more groups"), "{why}");
+        let reason = survivor.unwrap_err().to_string();
+        assert!(reason.contains("1 more groups"), "{reason}");
     };
     rejected();
     // A copy without subdirectories.
     fs::remove_dir_all(hosts.data(1).join("groups")).unwrap();
     rejected();
     let started = node::start_replica(settings(&hosts, 1), Limits::default(), Sum::default());
-    let why = started.await.unwrap_err().to_string();
-    assert!(why.contains("groups/1/founding is missing"), "{why}");
+    let reason = started.await.unwrap_err().to_string();
+    assert!(reason.contains("groups/1/founding is missing"), "{reason}");
 }
 
 /// The program may hold its replicas for longer, as the example in the documentation of `Host`

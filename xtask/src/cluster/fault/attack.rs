@@ -84,8 +84,8 @@ impl Attack {
         let rejected_before = rejected(fault, node, nodes).await?;
         let mut attackers = JoinSet::new();
         match fault {
-            Fault::Badcert(_, why) => {
-                attackers.spawn(attacker.clone().send_bad_identity(*why));
+            Fault::Badcert(_, reason) => {
+                attackers.spawn(attacker.clone().send_bad_identity(*reason));
             }
             Fault::Garbage(_) => {
                 attackers.spawn(attacker.clone().send_garbage());
@@ -118,25 +118,28 @@ impl Attack {
         let now = rejected(&self.fault, self.node, nodes).await?;
         let rejected = now.saturating_sub(self.rejected_before);
         let names: Vec<_> = counters(&self.fault).iter().map(|c| c.name()).collect();
-        let said = format!(
+        let summary = format!(
             "{tries} tries at node {}, which counts {rejected} more as {}",
             self.node,
             names.join(" or ")
         );
         // Slow connections are rejected only after a timeout.
         if rejected == 0 && !matches!(self.fault, Fault::Slowloris(_)) {
-            bail!("{said}: it has let malicious peers in");
+            bail!("{summary}: it has let malicious peers in");
         }
-        Ok(said)
+        Ok(summary)
     }
 }
 
 /// The number of attackers that the node has rejected so far.
 async fn rejected(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<u64> {
-    let look = nodes.inspect(node).await;
-    let look = look.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
-    let counted = counters(fault).iter();
-    Ok(counted.map(|counter| look.transport(counter.name())).sum())
+    let inspection = nodes.inspect(node).await;
+    let inspection =
+        inspection.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
+    let relevant = counters(fault).iter();
+    Ok(relevant
+        .map(|counter| inspection.transport(counter.name()))
+        .sum())
 }
 
 /// The attackers' certificate: valid, unless the fault is a bad certificate.
@@ -146,8 +149,10 @@ fn identity(fault: &Fault, node: NodeId, authority: &ClusterCa) -> anyhow::Resul
     let trust = vec![authority.certificate().clone()];
     Ok(match fault {
         Fault::Badcert(_, BadCertificate::Untrusted) => {
-            let own = authority.issue(peer)?.name().cluster;
-            ClusterCa::generate(own)?.issue(peer)?.trusting(trust)
+            let own_cluster = authority.issue(peer)?.name().cluster;
+            ClusterCa::generate(own_cluster)?
+                .issue(peer)?
+                .trusting(trust)
         }
         Fault::Badcert(_, BadCertificate::Expired) => {
             authority.issue_between(peer, now - 2 * DAY, now - DAY)?
@@ -165,21 +170,21 @@ impl Attacker {
     }
 
     /// Connects with a bad certificate, or with a valid one and a false hello.
-    async fn send_bad_identity(self, why: BadCertificate) {
-        let honest = match self.identity.name().role {
+    async fn send_bad_identity(self, reason: BadCertificate) {
+        let valid_hello = match self.identity.name().role {
             Role::Node(NodeId(node)) => Hello::of(self.to.0, node, 1),
             _ => Hello::of(self.to.0, 0, 1),
         };
-        let hello = match why {
+        let hello = match reason {
             BadCertificate::WrongId => Hello {
-                node: honest.node + 1,
-                ..honest
+                node: valid_hello.node + 1,
+                ..valid_hello
             },
             BadCertificate::WrongCluster => Hello {
-                cluster: honest.cluster ^ 1,
-                ..honest
+                cluster: valid_hello.cluster ^ 1,
+                ..valid_hello
             },
-            BadCertificate::Untrusted | BadCertificate::Expired => honest,
+            BadCertificate::Untrusted | BadCertificate::Expired => valid_hello,
         };
         loop {
             if let Ok(dialled) = self.dial(PEER).await {
@@ -194,16 +199,16 @@ impl Attacker {
     async fn send_garbage(self) {
         let hello = Hello::of(self.to.0, 0, 0).frame();
         let after = |bytes: &[u8]| [&hello[..], bytes].concat();
-        let words = [
+        let payloads = [
             frame(b"GET / HTTP/1.1\r\n\r\nHost: localhost\r\n"),
             vec![0xff; 64],
             after(&[0xff, 0xff, 0xff, 0x7f]),
             after(&frame(&[0xee; 100])),
             after(&[0; 4]),
         ];
-        for word in words.iter().cycle() {
+        for payload in payloads.iter().cycle() {
             if let Ok(dialled) = self.dial(CLIENT).await {
-                let _streams = dialled.begin(word).await;
+                let _streams = dialled.begin(payload).await;
                 dialled.connection.closed().await;
             }
             sleep(PAUSE).await;
@@ -211,15 +216,15 @@ impl Attacker {
     }
 
     /// Sends one byte at long intervals: of a hello, or of a frame after one.
-    async fn send_slowly(self, says_hello: bool) {
+    async fn send_slowly(self, sends_hello: bool) {
         let hello = Hello::of(self.to.0, 0, 0).frame();
-        let first = if says_hello { &hello[..] } else { &hello[..1] };
+        let first = if sends_hello { &hello[..] } else { &hello[..1] };
         loop {
             if let Ok(dialled) = self.dial(CLIENT).await
                 && let Ok((mut send, _recv)) = dialled.begin(first).await
             {
                 let length = 200_u32.to_le_bytes();
-                let rest = if says_hello { &length } else { &hello[1..] };
+                let rest = if sends_hello { &length } else { &hello[1..] };
                 for byte in rest.iter().cycle() {
                     sleep(BYTE_INTERVAL).await;
                     if send.write_all(&[*byte]).await.is_err() {

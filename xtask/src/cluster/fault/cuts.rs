@@ -25,15 +25,24 @@ pub(crate) type Cut = SortedSet<(NodeId, NodeId, Direction)>;
 pub(crate) fn between(a: NodeId, b: NodeId) -> Cut {
     [(a, b), (b, a)]
         .into_iter()
-        .flat_map(|(at, peer)| [(at, peer, Direction::Out), (at, peer, Direction::In)])
+        .flat_map(|(endpoint, peer)| {
+            [
+                (endpoint, peer, Direction::Out),
+                (endpoint, peer, Direction::In),
+            ]
+        })
         .collect()
 }
 
 /// The links between a node and all others, in the given directions, cut at that node alone.
-pub(crate) fn around(node: NodeId, nodes: u16, ways: &[Direction]) -> Cut {
+pub(crate) fn around(node: NodeId, nodes: u16, directions: &[Direction]) -> Cut {
     let peers = (1..=nodes).map(NodeId).filter(|peer| *peer != node);
     peers
-        .flat_map(|peer| ways.iter().map(move |way| (node, peer, *way)))
+        .flat_map(|peer| {
+            directions
+                .iter()
+                .map(move |direction| (node, peer, *direction))
+        })
         .collect()
 }
 
@@ -49,33 +58,33 @@ pub(crate) fn all_but(nodes: u16, keep: impl Fn(u16, u16) -> bool) -> Cut {
 /// All current cuts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cuts {
-    lasting: SortedMap<usize, Cut>,
+    active: SortedMap<usize, Cut>,
 }
 
 impl Cuts {
     /// A fault begins. Returns the commands for the nodes.
     pub(crate) fn begin(&mut self, fault: usize, cut: Cut) -> Vec<(NodeId, String)> {
         let before = self.all();
-        self.lasting.insert(fault, cut);
+        self.active.insert(fault, cut);
         difference(&before, &self.all())
     }
 
     /// A fault ends. Returns the commands for the nodes.
     pub(crate) fn end(&mut self, fault: usize) -> Vec<(NodeId, String)> {
         let before = self.all();
-        self.lasting.remove(&fault);
+        self.active.remove(&fault);
         difference(&before, &self.all())
     }
 
     /// The commands for a node that has just started without any cuts.
     pub(crate) fn at(&self, node: NodeId) -> Vec<(NodeId, String)> {
         let mut commands = difference(&Cut::new(), &self.all());
-        commands.retain(|(at, _)| *at == node);
+        commands.retain(|(endpoint, _)| *endpoint == node);
         commands
     }
 
     fn all(&self) -> Cut {
-        self.lasting.values().flatten().copied().collect()
+        self.active.values().flatten().copied().collect()
     }
 }
 
@@ -83,18 +92,18 @@ fn difference(before: &Cut, after: &Cut) -> Vec<(NodeId, String)> {
     let mut commands = Vec::new();
     // `heal` affects both directions, so a direction that must stay cut is cut again below.
     let mut healed = SortedSet::new();
-    for (at, peer, _) in before.iter().filter(|cut| !after.contains(*cut)) {
-        if healed.insert((*at, *peer)) {
-            commands.push((*at, format!("heal {peer}")));
+    for (endpoint, peer, _) in before.iter().filter(|cut| !after.contains(*cut)) {
+        if healed.insert((*endpoint, *peer)) {
+            commands.push((*endpoint, format!("heal {peer}")));
         }
     }
-    for cut @ (at, peer, way) in after {
-        if !before.contains(cut) || healed.contains(&(*at, *peer)) {
-            let way = match way {
+    for cut @ (endpoint, peer, direction) in after {
+        if !before.contains(cut) || healed.contains(&(*endpoint, *peer)) {
+            let direction = match direction {
                 Direction::Out => "out",
                 Direction::In => "in",
             };
-            commands.push((*at, format!("cut {peer} {way}")));
+            commands.push((*endpoint, format!("cut {peer} {direction}")));
         }
     }
     commands
@@ -104,7 +113,7 @@ fn difference(before: &Cut, after: &Cut) -> Vec<(NodeId, String)> {
 mod tests {
     use super::*;
 
-    fn shown(commands: &[(NodeId, String)]) -> Vec<String> {
+    fn format_commands(commands: &[(NodeId, String)]) -> Vec<String> {
         commands
             .iter()
             .map(|(node, command)| format!("{node}: {command}"))
@@ -115,10 +124,10 @@ mod tests {
     fn cut_and_heal_are_sent_to_both_ends() {
         let mut cuts = Cuts::default();
         assert_eq!(
-            shown(&cuts.begin(0, between(NodeId(1), NodeId(3)))),
+            format_commands(&cuts.begin(0, between(NodeId(1), NodeId(3)))),
             ["1: cut 3 out", "1: cut 3 in", "3: cut 1 out", "3: cut 1 in"]
         );
-        assert_eq!(shown(&cuts.end(0)), ["1: heal 3", "3: heal 1"]);
+        assert_eq!(format_commands(&cuts.end(0)), ["1: heal 3", "3: heal 1"]);
     }
 
     #[test]
@@ -126,11 +135,11 @@ mod tests {
         let mut cuts = Cuts::default();
         cuts.begin(0, around(NodeId(2), 3, &[Direction::In]));
         assert_eq!(
-            shown(&cuts.begin(1, around(NodeId(2), 3, &[Direction::Out, Direction::In]))),
+            format_commands(&cuts.begin(1, around(NodeId(2), 3, &[Direction::Out, Direction::In]))),
             ["2: cut 1 out", "2: cut 3 out"]
         );
         assert_eq!(
-            shown(&cuts.end(1)),
+            format_commands(&cuts.end(1)),
             ["2: heal 1", "2: heal 3", "2: cut 1 in", "2: cut 3 in"]
         );
     }
@@ -139,7 +148,10 @@ mod tests {
     fn restarted_node_receives_its_cuts() {
         let mut cuts = Cuts::default();
         cuts.begin(0, between(NodeId(1), NodeId(2)));
-        assert_eq!(shown(&cuts.at(NodeId(2))), ["2: cut 1 out", "2: cut 1 in"]);
+        assert_eq!(
+            format_commands(&cuts.at(NodeId(2))),
+            ["2: cut 1 out", "2: cut 1 in"]
+        );
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(super) fn command(spec: &FaultSpec) -> String {
         // succeeds. This is what the fault tests.
         Fault::Eio(_) => format!("eio {nth}"),
         Fault::Enospc(_) => format!("enospc {nth}"),
-        Fault::Slowdisk(_, by) => format!("slow {}us", by.as_micros()),
+        Fault::Slowdisk(_, delay) => format!("slow {}us", delay.as_micros()),
         Fault::Torn(_) => "torn".to_owned(),
         _ => "lost".to_owned(),
     }
@@ -85,30 +85,30 @@ impl FaultInjector {
         node: NodeId,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let (well, rarely) = match spec.fault {
+        let (clear_command, miss_reason) = match spec.fault {
             Fault::Eio(_) => ("well eio", "synced too rarely"),
             Fault::Enospc(_) => ("well enospc", "wrote too rarely"),
             Fault::Slowdisk(..) => ("well slow", "wrote too rarely"),
             // The fault killed the process, and a new one is running.
             _ => return Ok(()),
         };
-        if nodes.disk(node, well).await? && !self.full.contains(&(fault, node)) {
-            self.record_missed(fault, &format!("node {node} {rarely}"));
+        if nodes.disk(node, clear_command).await? && !self.full.contains(&(fault, node)) {
+            self.record_missed(fault, &format!("node {node} {miss_reason}"));
         }
         Ok(())
     }
 
-    /// Records which disks became full. Only the processes know, and those in `ending` are about to
+    /// Records which disks became full. Only the processes know, and those in `exiting` are about to
     /// exit.
-    pub(super) async fn ask_about_full_disks(&mut self, ending: &[NodeId], nodes: &mut Nodes) {
+    pub(super) async fn ask_about_full_disks(&mut self, exiting: &[NodeId], nodes: &mut Nodes) {
         let (alive, stopped) = (nodes.alive(), nodes.stopped());
         for (fault, targets) in self.lasting() {
             if !matches!(self.faults()[fault].fault, Fault::Enospc(_)) {
                 continue;
             }
             let can_respond = |node: &&NodeId| alive.contains(node) && !stopped.contains(node);
-            let asked = targets.iter().filter(|node| ending.contains(node));
-            for node in asked.filter(can_respond) {
+            let to_query = targets.iter().filter(|node| exiting.contains(node));
+            for node in to_query.filter(can_respond) {
                 if matches!(nodes.disk(*node, "well enospc").await, Ok(false)) {
                     self.full.insert((fault, *node));
                 }
@@ -120,8 +120,8 @@ impl FaultInjector {
     /// full disk.
     fn check_was_full(&mut self, fault: usize, node: NodeId) {
         if !self.full.contains(&(fault, node)) {
-            let why = format!("node {node} exited before it reported a full disk");
-            self.record_missed(fault, &why);
+            let reason = format!("node {node} exited before it reported a full disk");
+            self.record_missed(fault, &reason);
         }
     }
 
@@ -133,7 +133,7 @@ impl FaultInjector {
         targets: &[NodeId],
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let mut ended = Vec::new();
+        let mut cleared = Vec::new();
         for node in targets {
             nodes.reap();
             match nodes.alive().contains(node) {
@@ -153,10 +153,10 @@ impl FaultInjector {
                 {
                     self.record_missed(fault, &format!("node {node} was stopped before"));
                 }
-                false => ended.push(*node),
+                false => cleared.push(*node),
             }
         }
-        self.restart(&ended, nodes).await
+        self.restart(&cleared, nodes).await
     }
 
     /// Stops nodes, corrupts their logs, and checks that each refuses to start.
@@ -179,8 +179,8 @@ impl FaultInjector {
             }
             let done = tamper(&spec.fault, self, &nodes.data(*node))?;
             self.damaged.insert(*node);
-            let words = refusal(*node, nodes).await?;
-            self.note(fault, &format!("{done}; {words}"));
+            let stderr = refusal(*node, nodes).await?;
+            self.note(fault, &format!("{done}; {stderr}"));
         }
         Ok(())
     }
@@ -205,7 +205,8 @@ impl FaultInjector {
             raised.with_context(|| format!("--fault '{spec}'"))?;
             for node in affected.remove(&fault).unwrap_or_default() {
                 let crash_log = crashed.get(&node);
-                let broken = |what: &str| format!("--fault '{spec}': node {node} {what}");
+                let broken =
+                    |description: &str| format!("--fault '{spec}': node {node} {description}");
                 match spec.fault {
                     Fault::Eio(_) | Fault::Enospc(_) if running.contains(&node) => {
                         self.clear_disk_fault(fault, &spec, node, nodes).await?;
@@ -214,10 +215,10 @@ impl FaultInjector {
                         self.record_missed(fault, &format!("node {node} was stopped before"));
                     }
                     Fault::Eio(_) => {
-                        let words = crash_log.map_or("is gone", String::as_str);
-                        let back = self.restart(&[node], nodes).await;
-                        back.with_context(|| broken("did not recover from it"))?;
-                        self.note(fault, &format!("{words}; intact after a restart"));
+                        let stderr = crash_log.map_or("is gone", String::as_str);
+                        let restarted = self.restart(&[node], nodes).await;
+                        restarted.with_context(|| broken("did not recover from it"))?;
+                        self.note(fault, &format!("{stderr}; intact after a restart"));
                     }
                     Fault::Enospc(_) if crash_log.is_some() && !self.failing.contains(&node) => {
                         bail!(broken("stopped, but should have kept running"));
@@ -226,8 +227,8 @@ impl FaultInjector {
                     Fault::Torn(_) | Fault::Lost(_) | Fault::Powerloss
                         if !nodes.alive().contains(&node) =>
                     {
-                        let back = self.restart(&[node], nodes).await;
-                        back.with_context(|| broken("did not recover from it"))?;
+                        let restarted = self.restart(&[node], nodes).await;
+                        restarted.with_context(|| broken("did not recover from it"))?;
                         self.note(fault, &format!("node {node} is intact after a restart"));
                     }
                     _ => {}
@@ -247,9 +248,9 @@ pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<S
     let Err(error) = nodes.restart(node).await else {
         bail!("node {node} has started on a damaged disk");
     };
-    let why = startup_error(&error.to_string(), &nodes.data(node)).map(str::to_owned);
-    match why {
-        Some(why) => Ok(format!("node {node} refuses to start: {why}")),
+    let reason = startup_error(&error.to_string(), &nodes.data(node)).map(str::to_owned);
+    match reason {
+        Some(reason) => Ok(format!("node {node} refuses to start: {reason}")),
         None => Err(error.context(format!(
             "node {node} should have rejected its damaged disk, but exited for another reason"
         ))),
@@ -258,17 +259,17 @@ pub(super) async fn refusal(node: NodeId, nodes: &mut Nodes) -> anyhow::Result<S
 
 /// Extracts a node's error about the log in `data` from the description of its exit. `None` if it
 /// exited for another reason, such as a panic or a port in use.
-fn startup_error<'a>(said: &'a str, data: &Path) -> Option<&'a str> {
-    let (how, words) = said.split_once("; it said: ")?;
+fn startup_error<'a>(message: &'a str, data: &Path) -> Option<&'a str> {
+    let (exit_description, stderr) = message.split_once("; it said: ")?;
     // Warnings may precede the error.
-    let (_, why) = words.rsplit_once("error: ")?;
+    let (_, reason) = stderr.rsplit_once("error: ")?;
     let data = data.display().to_string();
     // The error must name the data directory or a file in it, not the configuration file next to
     // it.
-    let mut places = words.split(&data).skip(1);
-    let is_about_data = places.any(|rest| rest.starts_with(['/', ' ', ':', ',']));
-    let is_refusal = how.ends_with(&format!("ended with status {REFUSED}"));
-    (is_refusal && is_about_data).then_some(why)
+    let mut path_suffixes = stderr.split(&data).skip(1);
+    let mentions_data_dir = path_suffixes.any(|rest| rest.starts_with(['/', ' ', ':', ',']));
+    let is_refusal = exit_description.ends_with(&format!("ended with status {REFUSED}"));
+    (is_refusal && mentions_data_dir).then_some(reason)
 }
 
 #[cfg(test)]
@@ -297,7 +298,7 @@ mod tests {
         let data = Path::new("/runs/raft-1/data-2");
         let damaged = "/runs/raft-1/data-2/0001.wal is damaged at byte 512: it ends early";
         let panicked = "thread 'main' panicked at wal.rs:7 / error: /runs/raft-1/data-2/0001.wal";
-        for (said, why) in [
+        for (message, reason) in [
             (
                 format!("ended with status 2; it said: warning / error: {damaged}"),
                 Some(damaged),
@@ -317,7 +318,7 @@ mod tests {
             ),
             ("ended with status 2".to_owned(), None),
         ] {
-            assert_eq!(startup_error(&format!("node 2 {said}"), data), why, "{said}");
+            assert_eq!(startup_error(&format!("node 2 {message}"), data), reason, "{message}");
         }
     }
 }

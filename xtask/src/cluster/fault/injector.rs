@@ -98,11 +98,11 @@ impl FaultInjector {
     /// An error for a node that exited although no fault should have killed it.
     pub(crate) fn unexpected_exit(&self, nodes: &Nodes) -> Option<anyhow::Error> {
         let mut crashed = nodes.crashed().iter();
-        let (_, how) = crashed.find(|(node, _)| !self.failing.contains(node))?;
-        Some(anyhow!("{how}"))
+        let (_, exit_description) = crashed.find(|(node, _)| !self.failing.contains(node))?;
+        Some(anyhow!("{exit_description}"))
     }
 
-    /// The nodes that a fault would hit now; empty if its targets are not running. `favourite` is
+    /// The nodes that a fault would hit now; empty if its targets are not running. `preferred_node` is
     /// the node that clients call, and stands for `leader` in a leaderless protocol.
     ///
     /// # Errors
@@ -111,14 +111,14 @@ impl FaultInjector {
         &self,
         fault: usize,
         nodes: &Nodes,
-        favourite: Option<NodeId>,
+        preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
         let spec = &self.schedule.faults[fault];
-        let targets = self.resolve(&spec.fault, nodes, favourite).await;
+        let targets = self.resolve(&spec.fault, nodes, preferred_node).await;
         targets.with_context(|| format!("--fault '{spec}'"))
     }
 
-    /// Begins or ends a fault. `at` is the time since measurement began. `targets` applies only to
+    /// Begins or ends a fault. `now` is the time since measurement began. `targets` applies only to
     /// a fault that begins.
     ///
     /// # Errors
@@ -126,28 +126,28 @@ impl FaultInjector {
     pub(crate) async fn act(
         &mut self,
         moment: Moment,
-        at: Duration,
+        now: Duration,
         targets: Vec<NodeId>,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         let spec = self.schedule.faults[moment.fault].clone();
         let done = match moment.edge {
-            Edge::Inject => self.inject(moment.fault, &spec, at, targets, nodes).await,
+            Edge::Inject => self.inject(moment.fault, &spec, now, targets, nodes).await,
             Edge::Heal => self.heal(moment.fault, &spec, nodes).await,
         };
         done.with_context(|| format!("--fault '{spec}'"))
     }
 
-    /// Whether `at`, the time since measurement began, is after its end.
-    pub(crate) fn is_late(&self, at: Duration) -> bool {
-        at >= self.measured
+    /// Whether `now`, the time since measurement began, is after its end.
+    pub(crate) fn is_late(&self, now: Duration) -> bool {
+        now >= self.measured
     }
 
     /// Records that a fault had no effect.
-    pub(super) fn record_missed(&mut self, fault: usize, why: &str) {
-        self.note(fault, &format!("it was never injected: {why}"));
+    pub(super) fn record_missed(&mut self, fault: usize, reason: &str) {
+        self.note(fault, &format!("it was never injected: {reason}"));
         let spec = &self.schedule.faults[fault];
-        let missed = format!("--fault '{spec}' was never injected: {why}");
+        let missed = format!("--fault '{spec}' was never injected: {reason}");
         self.missed.push(missed);
     }
 
@@ -172,8 +172,8 @@ impl FaultInjector {
         recoveries: &Recoveries,
         sites: &[Site],
     ) -> Vec<FaultReport> {
-        let told = |(fault, report): (&usize, &FaultReport)| {
-            let away = outages.away(*fault);
+        let complete_report = |(fault, report): (&usize, &FaultReport)| {
+            let gap = outages.away(*fault);
             let mut report = report.clone();
             let ms = |span: Duration| span.as_secs_f64() * 1000.0;
             let of_site = |site| {
@@ -182,12 +182,12 @@ impl FaultInjector {
                     let mut outage = Outage::default();
                     outage.ms = outages
                         .of_traffic(*fault, traffic)
-                        .map(|away| ms(away.lasted));
+                        .map(|gap| ms(gap.lasted));
                     outages.is_measured(*fault, traffic).then_some(outage)
                 })
             };
-            report.outage_ms = away.map(|away| ms(away.lasted));
-            report.recovery = recoveries.of(*fault, away);
+            report.outage_ms = gap.map(|gap| ms(gap.lasted));
+            report.recovery = recoveries.of(*fault, gap);
             report.in_doubt = recoveries.in_doubt(*fault);
             report.served_ms = outages.served_earlier(*fault).map(ms);
             report.nodes_ms = outages.nodes_recovered(*fault).map(ms);
@@ -200,7 +200,7 @@ impl FaultInjector {
             }
             report
         };
-        self.reports.iter().map(told).collect()
+        self.reports.iter().map(complete_report).collect()
     }
 
     /// Descriptions of the faults that never took effect. If there are any, the run is invalid.
@@ -209,14 +209,14 @@ impl FaultInjector {
     }
 
     /// Adds a text to the report of a fault.
-    pub(super) fn note(&mut self, fault: usize, what: &str) {
-        crate::output::eshowln!("--fault '{}': {what}", self.schedule.faults[fault]);
+    pub(super) fn note(&mut self, fault: usize, description: &str) {
+        crate::output::eshowln!("--fault '{}': {description}", self.schedule.faults[fault]);
         let Some(report) = self.reports.get_mut(&fault) else {
             return;
         };
         report.detail = Some(match report.detail.take() {
-            None => what.to_owned(),
-            Some(before) => format!("{before}; {what}"),
+            None => description.to_owned(),
+            Some(before) => format!("{before}; {description}"),
         });
     }
 
@@ -227,11 +227,11 @@ impl FaultInjector {
 
     /// The active faults with their targets, in the order in which they began.
     pub(super) fn lasting(&self) -> Vec<(usize, Vec<NodeId>)> {
-        let lasting = self.affected.iter();
-        let mut lasting: Vec<_> = lasting.map(|(f, targets)| (*f, targets.clone())).collect();
-        let began = |fault: &usize| self.reports.get(fault).map_or(0.0, |report| report.at_s);
-        lasting.sort_by(|(a, _), (b, _)| began(a).total_cmp(&began(b)));
-        lasting
+        let active = self.affected.iter();
+        let mut active: Vec<_> = active.map(|(f, targets)| (*f, targets.clone())).collect();
+        let injected_at = |fault: &usize| self.reports.get(fault).map_or(0.0, |report| report.at_s);
+        active.sort_by(|(a, _), (b, _)| injected_at(a).total_cmp(&injected_at(b)));
+        active
     }
 
     /// Whether the targets return to service at this moment, and so need to catch up.
@@ -254,25 +254,25 @@ impl FaultInjector {
         &mut self,
         fault: usize,
         spec: &FaultSpec,
-        at: Duration,
+        now: Duration,
         targets: Vec<NodeId>,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let is_late = self.is_late(at);
+        let is_late = self.is_late(now);
         let targets = if is_late { Vec::new() } else { targets };
         self.affected.insert(fault, targets.clone());
-        let mut report = spec_report(spec, at);
+        let mut report = spec_report(spec, now);
         if let [node] = targets[..] {
             report.node = Some(node.0);
         }
         report.skipped = targets.is_empty();
         self.reports.insert(fault, report);
         if targets.is_empty() {
-            let why = match is_late {
+            let reason = match is_late {
                 true => FaultReport::TOO_LATE,
                 false => FaultReport::NO_TARGET,
             };
-            self.record_missed(fault, why);
+            self.record_missed(fault, reason);
             return Ok(());
         }
         let kind = &spec.fault;
@@ -329,8 +329,8 @@ impl FaultInjector {
     /// Stops the attackers, and checks that the node rejected them.
     pub(super) async fn end_attacks(&mut self, fault: usize, nodes: &Nodes) -> anyhow::Result<()> {
         for attack in self.attacks.remove(&fault).unwrap_or_default() {
-            let said = attack.end(nodes).await?;
-            self.note(fault, &said);
+            let summary = attack.end(nodes).await?;
+            self.note(fault, &summary);
         }
         Ok(())
     }
@@ -367,11 +367,11 @@ impl FaultInjector {
     /// Starts nodes concurrently. Otherwise the measured outage would be the sum of their start
     /// times.
     async fn start_together(&mut self, down: &[NodeId], nodes: &mut Nodes) -> anyhow::Result<()> {
-        let mut starting = FuturesUnordered::new();
+        let mut starts = FuturesUnordered::new();
         for node in down {
-            starting.push(nodes.begin_restart(*node).await?);
+            starts.push(nodes.begin_restart(*node).await?);
         }
-        while let Some(listening) = starting.next().await {
+        while let Some(listening) = starts.next().await {
             let node = nodes.admit(listening?).await?;
             self.resume_faults(node, nodes).await?;
         }
@@ -410,7 +410,7 @@ impl FaultInjector {
         &self,
         fault: &Fault,
         nodes: &Nodes,
-        favourite: Option<NodeId>,
+        preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
         let Some(target) = fault.target() else {
             return Ok((1..=self.nodes).map(NodeId).collect());
@@ -438,8 +438,8 @@ impl FaultInjector {
         let roles = Roles {
             nodes: self.nodes,
             alive: nodes.alive(),
-            leader: match favourite {
-                Some(favourite) => Some(favourite),
+            leader: match preferred_node {
+                Some(preferred_node) => Some(preferred_node),
                 None if is_named(target) && other.is_none_or(is_named) => None,
                 None => elected(nodes).await,
             },
@@ -483,11 +483,11 @@ async fn elected(nodes: &Nodes) -> Option<NodeId> {
 }
 
 /// The report of a fault, built from its specification alone.
-pub(super) fn spec_report(spec: &FaultSpec, at: Duration) -> FaultReport {
+pub(super) fn spec_report(spec: &FaultSpec, now: Duration) -> FaultReport {
     let mut report = FaultReport::default();
     report.kind = spec.fault.kind().word().to_owned();
     report.target = target(&spec.fault);
-    report.at_s = at.as_secs_f64();
+    report.at_s = now.as_secs_f64();
     report
 }
 
@@ -516,8 +516,8 @@ mod tests {
         let catalogue = Catalogue::of::<Shipped>();
         let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
         let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
-        let (inject, late) = (injector.moments()[0], Duration::from_millis(2_001));
-        let injection = injector.act(inject, late, vec![NodeId(1)], &mut nodes);
+        let (inject, late_time) = (injector.moments()[0], Duration::from_millis(2_001));
+        let injection = injector.act(inject, late_time, vec![NodeId(1)], &mut nodes);
         injection.await.expect("there is nothing to do");
         assert_eq!(nodes.alive(), [NodeId(1)]);
         let missed = injector.missed();

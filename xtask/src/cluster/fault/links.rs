@@ -20,8 +20,8 @@ impl FaultInjector {
         fault: &Fault,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let (word, value) = quality(fault)?;
-        let all = (1..=self.nodes).map(|node| (NodeId(node), format!("{word} {value}")));
+        let (property, value) = quality(fault)?;
+        let all = (1..=self.nodes).map(|node| (NodeId(node), format!("{property} {value}")));
         tell(nodes, &all.collect::<Vec<_>>()).await
     }
 
@@ -31,20 +31,23 @@ impl FaultInjector {
         fault: &Fault,
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
-        let (word, _) = quality(fault)?;
-        let mut commands = self.as_before(word);
-        for again in self.qualities().filter(|again| again.starts_with(word)) {
+        let (property, _) = quality(fault)?;
+        let mut commands = self.as_before(property);
+        for reapplied in self
+            .qualities()
+            .filter(|reapplied| reapplied.starts_with(property))
+        {
             let all = (1..=self.nodes).map(NodeId);
-            commands.extend(all.map(|node| (node, again.clone())));
+            commands.extend(all.map(|node| (node, reapplied.clone())));
         }
         tell(nodes, &commands).await
     }
 
     /// The commands of the active link faults, oldest first.
     pub(super) fn qualities(&self) -> impl Iterator<Item = String> {
-        let lasting = self.lasting().into_iter();
-        let lasting = lasting.filter_map(|(fault, _)| quality(&self.faults()[fault].fault).ok());
-        lasting.map(|(word, value)| format!("{word} {value}"))
+        let active = self.lasting().into_iter();
+        let active = active.filter_map(|(fault, _)| quality(&self.faults()[fault].fault).ok());
+        active.map(|(property, value)| format!("{property} {value}"))
     }
 
     /// The commands that begin a partition.
@@ -54,9 +57,10 @@ impl FaultInjector {
         kind: &Fault,
         targets: &[NodeId],
     ) -> Vec<(NodeId, String)> {
-        let around = |ways: &[Direction]| {
-            let each = targets.iter();
-            each.flat_map(|node| cuts::around(*node, self.nodes, ways))
+        let isolate = |directions: &[Direction]| {
+            let target_nodes = targets.iter();
+            target_nodes
+                .flat_map(|node| cuts::around(*node, self.nodes, directions))
                 .collect()
         };
         let cut = match (kind, targets) {
@@ -65,9 +69,9 @@ impl FaultInjector {
                 .iter()
                 .flat_map(|other| cuts::between(*first, *other))
                 .collect(),
-            (Fault::Isolate(_), _) => around(&[Direction::Out, Direction::In]),
-            (Fault::Deaf(_), _) => around(&[Direction::In]),
-            (Fault::Mute(_), _) => around(&[Direction::Out]),
+            (Fault::Isolate(_), _) => isolate(&[Direction::Out, Direction::In]),
+            (Fault::Deaf(_), _) => isolate(&[Direction::In]),
+            (Fault::Mute(_), _) => isolate(&[Direction::Out]),
             (Fault::Star(_), _) => cuts::all_but(self.nodes, |a, b| {
                 targets.contains(&NodeId(a)) || targets.contains(&NodeId(b))
             }),
@@ -77,20 +81,21 @@ impl FaultInjector {
     }
 
     /// The commands that restore one link property to the value of `--link`.
-    fn as_before(&self, word: &str) -> Vec<(NodeId, String)> {
-        let perfect = match word {
+    fn as_before(&self, property: &str) -> Vec<(NodeId, String)> {
+        let perfect = match property {
             "delay" => "delay 0ms±0ms".to_owned(),
             share => format!("{share} 0%"),
         };
         (1..=self.nodes)
             .map(NodeId)
             .flat_map(|node| {
-                let again = self.links.of(node).iter();
-                let again = again.filter(|command| {
-                    command.starts_with(word) || (word == "delay" && command.starts_with("jitter"))
+                let to_reapply = self.links.of(node).iter();
+                let to_reapply = to_reapply.filter(|command| {
+                    command.starts_with(property)
+                        || (property == "delay" && command.starts_with("jitter"))
                 });
                 std::iter::once(perfect.clone())
-                    .chain(again.cloned())
+                    .chain(to_reapply.cloned())
                     .map(move |command| (node, command))
             })
             .collect()
@@ -120,7 +125,7 @@ pub(super) async fn tell(nodes: &mut Nodes, commands: &[(NodeId, String)]) -> an
         if nodes.postpone(*node, command) {
             continue;
         }
-        tell_one(nodes, *node, command)
+        send_link_command(nodes, *node, command)
             .await
             .with_context(|| format!("telling node {node} `{command}`"))?;
     }
@@ -130,17 +135,17 @@ pub(super) async fn tell(nodes: &mut Nodes, commands: &[(NodeId, String)]) -> an
 /// Retries after a disconnect. A killed process does not close its connections, so the client
 /// notices only when the new process resets one, which fails the call. Link commands are
 /// idempotent.
-async fn tell_one(nodes: &Nodes, node: NodeId, command: &str) -> Result<(), CallError> {
+async fn send_link_command(nodes: &Nodes, node: NodeId, command: &str) -> Result<(), CallError> {
     let until = Instant::now() + TIMEOUT;
     loop {
-        let left = until.saturating_duration_since(Instant::now());
-        match nodes.operator().link(node, command, left).await {
+        let remaining = until.saturating_duration_since(Instant::now());
+        match nodes.operator().link(node, command, remaining).await {
             Err(CallError::Disconnected(_) | CallError::Unreachable { .. })
                 if Instant::now() < until =>
             {
                 sleep(SLICE).await;
             }
-            told => return told,
+            result => return result,
         }
     }
 }

@@ -26,25 +26,28 @@ impl FaultInjector {
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         for node in targets {
-            let began = Instant::now();
-            let what = match kind {
+            let started_at = Instant::now();
+            let detail = match kind {
                 Fault::Add(_) => self.add(*node, nodes).await,
                 Fault::Readmit(_) => self.readmit(*node, nodes).await,
                 Fault::Remove(_) => {
                     change(nodes, &Change::Remove(*node)).await?;
-                    let gone = began.elapsed();
+                    let removed_after = started_at.elapsed();
                     if nodes.alive().contains(node) {
                         self.ask_about_full_disks(&[*node], nodes).await;
                         nodes.halt(*node).await?;
                     }
                     Ok(format!(
                         "node {node} was removed after {}, and stopped",
-                        ms(gone)
+                        ms(removed_after)
                     ))
                 }
                 _ => transfer(kind, *node, nodes).await,
             }?;
-            self.note(fault, &format!("{what} after {}", ms(began.elapsed())));
+            self.note(
+                fault,
+                &format!("{detail} after {}", ms(started_at.elapsed())),
+            );
         }
         Ok(())
     }
@@ -79,18 +82,18 @@ async fn transfer(kind: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::Result<S
         Fault::Transfer(Target::Leader | Target::Coordinator) => None,
         _ => Some(node),
     };
-    let (groups, mut leads) = (nodes.groups()?, Vec::new());
+    let (groups, mut new_leaders) = (nodes.groups()?, Vec::new());
     for group in &groups {
         let group = nodes.operator().group(*group);
         // Do not retry: a failed transfer is a valid result.
         let response = group.manage(Manage::Transfer(to), TIMEOUT).await;
         match ManageError::decode::<NodeId>(response) {
-            Ok(leader) => leads.push(leader),
+            Ok(leader) => new_leaders.push(leader),
             Err(ManageError::TransferFailed) => {}
             Err(error) => return Err(error).context("handing leadership over"),
         }
     }
-    Ok(match (&leads[..], groups.len()) {
+    Ok(match (&new_leaders[..], groups.len()) {
         ([], _) => "leadership stayed where it was".to_owned(),
         ([leader], 1) => format!("node {leader} leads"),
         (moved, all) => format!(

@@ -41,9 +41,9 @@ impl FaultInjector {
 
     /// Slows down a node's current process.
     pub(super) fn slow_down(&mut self, fault: usize, node: NodeId, times: u32, nodes: &Nodes) {
-        let slowing = nodes.pid(node).map(|pid| Slowing::begin(pid, times));
+        let throttled = nodes.pid(node).map(|pid| Slowing::begin(pid, times));
         self.slowing
-            .extend(slowing.map(|slowing| ((fault, node), slowing)));
+            .extend(throttled.map(|throttled| ((fault, node), throttled)));
     }
 
     pub(super) async fn heal_processes(

@@ -70,17 +70,20 @@ mod tests {
 
     #[test]
     fn role_resolves_to_its_current_holder() {
-        let led = roles(Some(1));
-        assert_eq!(led.resolve(Target::Leader), Ok(vec![NodeId(1)]));
-        assert_eq!(led.resolve(Target::Coordinator), Ok(vec![NodeId(1)]));
-        assert_eq!(led.resolve(Target::Follower), Ok(vec![NodeId(2)]));
+        let with_leader = roles(Some(1));
+        assert_eq!(with_leader.resolve(Target::Leader), Ok(vec![NodeId(1)]));
+        assert_eq!(
+            with_leader.resolve(Target::Coordinator),
+            Ok(vec![NodeId(1)])
+        );
+        assert_eq!(with_leader.resolve(Target::Follower), Ok(vec![NodeId(2)]));
         assert_eq!(
             roles(None).resolve(Target::Participant),
             Ok(vec![NodeId(1)])
         );
         assert!(roles(None).resolve(Target::Leader).is_err());
         assert_eq!(
-            led.resolve(Target::Majority),
+            with_leader.resolve(Target::Majority),
             Ok(vec![NodeId(1), NodeId(2), NodeId(3)])
         );
     }

@@ -54,30 +54,32 @@ impl Schedule {
     /// or is not supported on real processes.
     pub(crate) fn new(texts: &[String], nodes: u16, measured: Duration) -> anyhow::Result<Self> {
         let mut schedule = Self::default();
-        let mut known = nodes;
+        let mut known_nodes = nodes;
         for (fault, text) in texts.iter().enumerate() {
             let spec: FaultSpec = text.parse().map_err(|error| unreadable(text, &error))?;
             if let Fault::Add(Target::Node(NodeId(new))) = spec.fault {
-                if new != known + 1 {
+                if new != known_nodes + 1 {
                     return Err(refusal(format!(
                         "--fault '{text}' cannot be injected: the next node is node {}",
-                        known + 1
+                        known_nodes + 1
                     )));
                 }
-                known = new;
+                known_nodes = new;
             }
-            fits(&spec, known, measured)
+            fits(&spec, known_nodes, measured)
                 .and_then(|()| possible(&spec.fault))
-                .map_err(|why| refusal(format!("--fault '{text}' cannot be injected: {why}")))?;
-            let at = moment(spec.when);
+                .map_err(|cause| {
+                    refusal(format!("--fault '{text}' cannot be injected: {cause}"))
+                })?;
+            let offset = start_offset(spec.when);
             schedule.moments.push(Moment {
-                at,
+                at: offset,
                 edge: Edge::Inject,
                 fault,
             });
-            if let Some(lasting) = spec.lasting {
+            if let Some(duration) = spec.lasting {
                 schedule.moments.push(Moment {
-                    at: at + lasting,
+                    at: offset + duration,
                     edge: Edge::Heal,
                     fault,
                 });
@@ -93,7 +95,7 @@ impl Schedule {
     pub(crate) fn reports(&self) -> Vec<FaultReport> {
         let faults = self.faults.iter();
         faults
-            .map(|spec| spec_report(spec, moment(spec.when)))
+            .map(|spec| spec_report(spec, start_offset(spec.when)))
             .collect()
     }
 
@@ -141,8 +143,8 @@ impl Schedule {
     /// A member can be readmitted only when its disk was damaged before.
     fn others_follow_damage(&self) -> anyhow::Result<()> {
         let mut damaged: SortedSet<Option<Target>> = SortedSet::new();
-        let strikes = self.moments.iter().filter(|moment| moment.is_injection());
-        for moment in strikes {
+        let injections = self.moments.iter().filter(|moment| moment.is_injection());
+        for moment in injections {
             let spec = &self.faults[moment.fault];
             match &spec.fault {
                 fault if fault.family() == FaultFamily::Damage => {
@@ -162,18 +164,18 @@ impl Schedule {
 }
 
 fn unreadable(text: &str, error: &FaultError) -> anyhow::Error {
-    let words = FaultKind::ALL.iter().map(|kind| kind.word());
-    let meant = match error {
-        FaultError::UnknownKind(word) => meant(word, words),
+    let kind_names = FaultKind::ALL.iter().map(|kind| kind.word());
+    let suggestion = match error {
+        FaultError::UnknownKind(word) => meant(word, kind_names),
         _ => String::new(),
     };
-    refusal(format!("invalid --fault '{text}': {error}{meant}"))
+    refusal(format!("invalid --fault '{text}': {error}{suggestion}"))
 }
 
 /// When a fault begins. One that counts system calls is armed from the start.
-fn moment(when: When) -> Duration {
-    match when {
-        When::At(at) => at,
+fn start_offset(trigger: When) -> Duration {
+    match trigger {
+        When::At(offset) => offset,
         When::Start | When::Nth(_) => Duration::ZERO,
     }
 }
@@ -195,7 +197,7 @@ fn fits(spec: &FaultSpec, nodes: u16, measured: Duration) -> Result<(), String> 
             _ => {}
         }
     }
-    if moment(spec.when) >= measured {
+    if start_offset(spec.when) >= measured {
         return Err(format!(
             "it would begin after the {} s that are measured",
             measured.as_secs_f64()
@@ -262,7 +264,7 @@ mod tests {
 
     #[test]
     fn unsupported_fault_is_rejected_with_a_reason() {
-        for (texts, why) in [
+        for (texts, reason) in [
             (&["explode:2"][..], "explode"),
             (&["kill:4@1s"], "there are 3 nodes"),
             (&["cut:1-9@1s"], "there are 3 nodes"),
@@ -272,8 +274,8 @@ mod tests {
             (&["kill:4@2s", "add:4@1s"], "there are 3 nodes"),
             (&["readmit:2@1s"], "nothing damages the disk of 2"),
         ] {
-            let said = rejection(texts);
-            assert!(said.contains(why), "{said}");
+            let message = rejection(texts);
+            assert!(message.contains(reason), "{message}");
         }
     }
 

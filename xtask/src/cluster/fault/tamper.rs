@@ -50,8 +50,11 @@ pub(super) fn tamper(
 /// The sealed records. In other records a flipped bit looks like a torn write, so the log does not
 /// promise to detect it.
 fn sealed_records(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
-    let found = places(dir).context("looking for records to damage")?;
-    let sealed: Vec<_> = found.into_iter().filter(|place| place.sealed).collect();
+    let locations = places(dir).context("looking for records to damage")?;
+    let sealed: Vec<_> = locations
+        .into_iter()
+        .filter(|location| location.sealed)
+        .collect();
     match sealed[..] {
         [] => Err(anyhow!(
             "the log in {} holds no sealed record",
@@ -63,31 +66,31 @@ fn sealed_records(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
 
 fn rot(part: Part, injector: &FaultInjector, dir: &Path) -> anyhow::Result<String> {
     let records = sealed_records(dir)?;
-    let place = match part {
+    let location = match part {
         Part::Head => records.first(),
         Part::Middle => records.get(records.len() / 2),
         Part::Tail => records.last(),
         Part::HardState => newest_hard_state(injector, &records)?,
     };
-    let place = place.ok_or_else(|| anyhow!("no sealed record of {part:?} in the log"))?;
-    let file = open(&place.file)?;
-    let at = place.offset + place.bytes / 2;
+    let location = location.ok_or_else(|| anyhow!("no sealed record of {part:?} in the log"))?;
+    let file = open(&location.file)?;
+    let offset = location.offset + location.bytes / 2;
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at)?;
+    file.read_exact_at(&mut byte, offset)?;
     byte[0] ^= 0x10;
-    file.write_all_at(&byte, at)?;
+    file.write_all_at(&byte, offset)?;
     file.sync_all()?;
     Ok(format!(
-        "byte {at} of {} was flipped, in record {} of {} sealed ones",
-        name(&place.file),
-        place.lsn,
+        "byte {offset} of {} was flipped, in record {} of {} sealed ones",
+        name(&location.file),
+        location.lsn,
         records.len()
     ))
 }
 
 /// A misdirected write: the block of one record overwrites that of a later one.
 fn misdirect(dir: &Path) -> anyhow::Result<String> {
-    let block = |place: &RecordPlace| place.offset / BLOCK * BLOCK;
+    let block = |location: &RecordPlace| location.offset / BLOCK * BLOCK;
     let records = sealed_records(dir)?;
     let mut pairs = records.windows(2).skip(records.len() / 2);
     let (from, to) = pairs
@@ -125,14 +128,14 @@ fn newest_hard_state<'a>(
     injector: &FaultInjector,
     records: &'a [RecordPlace],
 ) -> anyhow::Result<Option<&'a RecordPlace>> {
-    for place in records.iter().rev() {
-        let mut bytes = vec![0; usize::try_from(place.bytes)?];
-        open(&place.file)?.read_exact_at(&mut bytes, place.offset)?;
+    for location in records.iter().rev() {
+        let mut bytes = vec![0; usize::try_from(location.bytes)?];
+        open(&location.file)?.read_exact_at(&mut bytes, location.offset)?;
         let text = injector
             .catalogue
             .record(&injector.algorithm, Bytes::from(bytes))?;
-        if HARD_STATES.iter().any(|word| text.starts_with(word)) {
-            return Ok(Some(place));
+        if HARD_STATES.iter().any(|prefix| text.starts_with(prefix)) {
+            return Ok(Some(location));
         }
     }
     Ok(None)

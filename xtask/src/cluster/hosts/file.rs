@@ -37,28 +37,28 @@ pub(crate) struct Spec {
 ///
 /// # Errors
 /// A refusal that names the file, the line and the cause.
-pub(crate) fn read(given: &Path) -> anyhow::Result<Vec<Spec>> {
-    let list = given.to_str().filter(|list| list.contains(','));
-    if let Some(list) = list.filter(|_| !given.exists()) {
+pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<Spec>> {
+    let list = path.to_str().filter(|list| list.contains(','));
+    if let Some(list) = list.filter(|_| !path.exists()) {
         let hosts = parse_list(list, resolve);
-        return hosts.map_err(|why| refusal(format!("--hosts {list}: {why}")));
+        return hosts.map_err(|error| refusal(format!("--hosts {list}: {error}")));
     }
-    let bytes = fs::read(given)
+    let bytes = fs::read(path)
         .with_context(|| {
-            let file = given.display();
+            let file = path.display();
             format!("cannot read {file} (a list of machines has commas, as in db1,db2)")
         })
         .map_err(crate::exit_status::refused)?;
     text::read(&bytes)
-        .map_err(|why| why.to_string())
+        .map_err(|error| error.to_string())
         .and_then(|text| parse(&text, resolve))
-        .map_err(|why| refusal(format!("{}: {why}", given.display())))
+        .map_err(|error| refusal(format!("{}: {error}", path.display())))
 }
 
 /// Every address of a host name, as this machine sees it.
 fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
-    let found = (name, 0).to_socket_addrs()?;
-    Ok(found.map(|address| address.ip()).collect())
+    let resolved = (name, 0).to_socket_addrs()?;
+    Ok(resolved.map(|address| address.ip()).collect())
 }
 
 /// A function that resolves names.
@@ -71,7 +71,7 @@ fn parse(text: &str, resolve: Resolve) -> Result<Vec<Spec>, String> {
         let mut words = line.split_whitespace();
         if let Some(address) = words.next() {
             let host = host(address, words, resolve);
-            hosts.push(host.map_err(|why| format!("line {}: {why}", number + 1))?);
+            hosts.push(host.map_err(|error| format!("line {}: {error}", number + 1))?);
         }
     }
     reachable(hosts)
@@ -90,12 +90,13 @@ fn reachable(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
         return Err("it names no host".to_owned());
     }
     // Many machines resolve their own name to a loopback address.
-    let (own, others): (Vec<_>, Vec<_>) = hosts.iter().partition(|spec| spec.address.is_loopback());
-    if let (Some(own), Some(other)) = (own.first(), others.first()) {
+    let (loopback, others): (Vec<_>, Vec<_>) =
+        hosts.iter().partition(|spec| spec.address.is_loopback());
+    if let (Some(loopback), Some(other)) = (loopback.first(), others.first()) {
         return Err(format!(
             "`{}` is {} here, where {} cannot reach it: write its address in the network, and ssh={} if that is \
              its name",
-            own.name, own.address, other.name, own.ssh
+            loopback.name, loopback.address, other.name, loopback.ssh
         ));
     }
     Ok(hosts)
@@ -166,7 +167,8 @@ fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
         let mut letters = part.chars();
         !part.is_empty()
             && !part.starts_with('-')
-            && letters.all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter))
+            && letters
+                .all(|character| character.is_ascii_alphanumeric() || "-_".contains(character))
     };
     let name = text.strip_suffix('.').unwrap_or(text);
     // A mistyped address is not a host name.
@@ -176,20 +178,20 @@ fn look_up(text: &str, resolve: Resolve) -> Result<IpAddr, String> {
             "`{text}` is neither an IP address nor a host name, such as 10.0.0.1 or db1.example.org"
         ));
     }
-    let found = resolve(name).map_err(|error| {
+    let resolved = resolve(name).map_err(|error| {
         format!(
             "no address is known for `{text}` ({error}): write the machine's IP address, and ssh={text} if that is \
              its name for ssh"
         )
     })?;
     // Prefer IPv4, as for a node's listen address.
-    let first = found.into_iter().min_by_key(IpAddr::is_ipv6);
+    let first = resolved.into_iter().min_by_key(IpAddr::is_ipv6);
     first.ok_or_else(|| format!("`{text}` has no address"))
 }
 
 /// Characters that a shell does not interpret.
-fn is_plain(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "._/@:+-".contains(letter)
+fn is_plain(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "._/@:+-".contains(character)
 }
 
 #[cfg(test)]
@@ -232,15 +234,15 @@ mod tests {
             parse_list("db1, db2.example.org,", names),
         ] {
             let hosts = hosts.expect("both are known");
-            let found = hosts.iter().map(|spec| (spec.address, &spec.ssh[..]));
+            let parsed = hosts.iter().map(|spec| (spec.address, &spec.ssh[..]));
             let db = |last| IpAddr::from([10, 0, 0, last]);
-            assert!(found.eq([(db(1), "db1"), (db(2), "db2.example.org")]));
+            assert!(parsed.eq([(db(1), "db1"), (db(2), "db2.example.org")]));
         }
     }
 
     #[test]
     fn error_names_its_line() {
-        for (text, says) in [
+        for (text, expected) in [
             ("", "it names no host"),
             ("10.0.0.1\ndb9", "line 2: no address is known for `db9`"),
             ("10.0.0.1\nhere", "`here` is 127.0.1.1 here, where 10.0.0.1"),
@@ -259,8 +261,8 @@ mod tests {
                 "`folder=/c`: folder= is given twice",
             ),
         ] {
-            let why = parse(text, names).expect_err(text);
-            assert!(why.contains(says), "{text}: {why}");
+            let reason = parse(text, names).expect_err(text);
+            assert!(reason.contains(expected), "{text}: {reason}");
         }
     }
 }

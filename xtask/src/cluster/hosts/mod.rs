@@ -73,8 +73,8 @@ impl Hosts {
         let mut hosts = Vec::new();
         for spec in specs {
             let host = Host::open(spec, &ssh, shells).await.map_err(|error| {
-                let why = crate::exit_status::one_line(&error);
-                refusal(format!("host {}: {why}", spec.ssh))
+                let reason = crate::exit_status::one_line(&error);
+                refusal(format!("host {}: {reason}", spec.ssh))
             })?;
             crate::output::eshowln!("host {}: ready in {}", spec.ssh, host.base);
             crate::output::eshowln!("host {}: {}", spec.ssh, host.machine);
@@ -95,8 +95,8 @@ impl Hosts {
 
     /// A node's machine; `None` if it runs locally.
     pub(crate) fn of(&self, node: NodeId) -> Option<&Arc<Host>> {
-        let place = usize::from(node.0).saturating_sub(1);
-        self.0.get(place % self.0.len().max(1))
+        let node_index = usize::from(node.0).saturating_sub(1);
+        self.0.get(node_index % self.0.len().max(1))
     }
 
     /// The first machine on which nodes keep their files in memory, and the directory there.
@@ -131,8 +131,8 @@ impl Hosts {
     /// A refusal when a fault can only be injected on this machine.
     pub(crate) fn allow(specs: &[Spec], faults: &Schedule) -> anyhow::Result<()> {
         // Malicious peers send from 127.0.0.1, which reaches no other machine.
-        let is_here = |spec: &Spec| spec.address.is_ipv4() && spec.address.is_loopback();
-        let reaches_all = specs.iter().all(is_here);
+        let is_local = |spec: &Spec| spec.address.is_ipv4() && spec.address.is_loopback();
+        let reaches_all = specs.iter().all(is_local);
         let local = |fault: &Fault| {
             fault.family() == FaultFamily::Damage
                 || (fault.family() == FaultFamily::Peer && !reaches_all)
@@ -154,9 +154,10 @@ impl Host {
         let shell = shell.context("cannot be reached by ssh")?;
         let system = shell.ask("uname -sm").await?.trim().to_owned();
         let directory = &spec.directory;
-        let make = format!("umask 077; mkdir -p {directory} && mktemp -d {directory}/xtask-XXXXXX");
-        let made = shell.ask(&make).await;
-        let base = made
+        let mkdir_script =
+            format!("umask 077; mkdir -p {directory} && mktemp -d {directory}/xtask-XXXXXX");
+        let created = shell.ask(&mkdir_script).await;
+        let base = created
             .with_context(|| {
                 format!("cannot create a directory in {directory}; choose another with folder=PATH")
             })?
@@ -185,8 +186,8 @@ impl Host {
         match &self.spec.program {
             None => self.copy_program().await,
             Some(program) => {
-                let tried = self.try_out(program).await;
-                tried.with_context(|| {
+                let probe = self.try_out(program).await;
+                probe.with_context(|| {
                     format!(
                         "{program} does not run there; leave program= out to have this one copied"
                     )
@@ -200,17 +201,19 @@ impl Host {
     /// # Errors
     /// The machine's error output if the program does not run.
     async fn try_out(&self, program: &str) -> anyhow::Result<()> {
-        let try_it = format!("{program} node --help > /dev/null");
-        self.shell.ask(&try_it).await.map(drop)
+        let probe_command = format!("{program} node --help > /dev/null");
+        self.shell.ask(&probe_command).await.map(drop)
     }
 
     async fn copy_program(&self) -> anyhow::Result<()> {
         let system = &self.system;
-        let here = std::process::Command::new("uname").arg("-sm").output()?;
-        let here = String::from_utf8_lossy(&here.stdout).trim().to_owned();
-        if here != *system {
+        let local_platform = std::process::Command::new("uname").arg("-sm").output()?;
+        let local_platform = String::from_utf8_lossy(&local_platform.stdout)
+            .trim()
+            .to_owned();
+        if local_platform != *system {
             bail!(
-                "it is {system}, and this program is for {here}; build one for it and name it with program=PATH"
+                "it is {system}, and this program is for {local_platform}; build one for it and name it with program=PATH"
             );
         }
         let program = fs::read(program::path()?).context("reading this program")?;
@@ -218,8 +221,8 @@ impl Host {
         let copied = self.ssh.upload_program(&program, to).await;
         copied.context("this program could not be copied there")?;
         // The machine's libraries may be older, or its file system mounted `noexec`.
-        let tried = self.try_out(to).await;
-        tried.with_context(|| {
+        let probe = self.try_out(to).await;
+        probe.with_context(|| {
             format!(
                 "a copy of this program does not run in {}; build one for that machine and name it with program=PATH, \
                  or choose another directory with folder=PATH",
@@ -275,8 +278,9 @@ impl Host {
     /// The node's error.
     pub(crate) async fn format(&self, name: &str, node: NodeId) -> anyhow::Result<()> {
         let (program, directory) = (&self.program, self.directory(name));
-        let made = format!("{program} node --config {directory}/node-{node}.toml --format");
-        self.shell.ask(&made).await.map(drop)
+        let format_command =
+            format!("{program} node --config {directory}/node-{node}.toml --format");
+        self.shell.ask(&format_command).await.map(drop)
     }
 
     /// Starts a node there, with its standard error in the local file `log`.

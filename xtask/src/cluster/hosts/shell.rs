@@ -38,14 +38,14 @@ pub(super) struct Shell {
 pub(crate) struct OpenShells(Arc<Mutex<JoinSet<()>>>);
 
 impl OpenShells {
-    fn serve(&self, ends: Connection, inbox: mpsc::UnboundedReceiver<Request>) {
-        self.lock().spawn(ends.serve(inbox));
+    fn serve(&self, connection: Connection, inbox: mpsc::UnboundedReceiver<Request>) {
+        self.lock().spawn(connection.serve(inbox));
     }
 
     /// Waits until every shell has exited, for at most [`CLOSE_TIMEOUT`].
     pub(crate) async fn ended(self) {
-        let mut serving = std::mem::take(&mut *self.lock());
-        let all = async { while serving.join_next().await.is_some() {} };
+        let mut tasks = std::mem::take(&mut *self.lock());
+        let all = async { while tasks.join_next().await.is_some() {} };
         if timeout(CLOSE_TIMEOUT, all).await.is_err() {
             crate::output::eshowln!(
                 "warning: a host did not respond within {} s; directories named xtask-* may be left there",
@@ -66,11 +66,11 @@ impl Shell {
     /// If the machine cannot be reached.
     pub(super) async fn open(ssh: &Ssh, shells: &OpenShells) -> anyhow::Result<Self> {
         let (orders, inbox) = mpsc::unbounded_channel();
-        let ends = Connection {
+        let connection = Connection {
             session: ssh.start(START, None).await?,
-            mark: format!("done-{:x}", rand::random::<u64>()),
+            status_marker: format!("done-{:x}", rand::random::<u64>()),
         };
-        shells.serve(ends, inbox);
+        shells.serve(connection, inbox);
         Ok(Self { orders })
     }
 
@@ -103,7 +103,7 @@ impl Shell {
 struct Connection {
     session: Session,
     /// Marks the line with the status of each script.
-    mark: String,
+    status_marker: String,
 }
 
 impl Connection {
@@ -136,22 +136,23 @@ impl Connection {
 
     /// The output of the script; the inner error when its status is not zero.
     async fn execute(&mut self, script: &str) -> anyhow::Result<anyhow::Result<String>> {
-        let mark = &self.mark;
-        let text =
-            format!("{{ {script}\n}} </dev/null 2>&1\n_status=$?\necho\necho {mark} $_status\n");
+        let end_marker = &self.status_marker;
+        let text = format!(
+            "{{ {script}\n}} </dev/null 2>&1\n_status=$?\necho\necho {end_marker} $_status\n"
+        );
         if self.session.stdin.write_all(text.as_bytes()).await.is_err() {
             return Err(self.lost().await);
         }
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         while let Some(line) = read_line(&mut self.session.stdout).await {
-            if let Some(status) = line.strip_prefix(mark.as_str()) {
-                let said = said.join("\n").trim_end().to_owned();
+            if let Some(status) = line.strip_prefix(end_marker.as_str()) {
+                let output = output.join("\n").trim_end().to_owned();
                 return Ok(match status.trim() {
-                    "0" => Ok(said),
-                    status => Err(anyhow!("{said} (status {status})")),
+                    "0" => Ok(output),
+                    status => Err(anyhow!("{output} (status {status})")),
                 });
             }
-            said.push(line.trim_end_matches(['\r', '\n']).to_owned());
+            output.push(line.trim_end_matches(['\r', '\n']).to_owned());
         }
         Err(self.lost().await)
     }
@@ -215,8 +216,8 @@ mod tests {
         let text = shell.ask("cat <<E\none\ntwo\nE").await;
         assert_eq!(text.expect("it works"), "one\ntwo");
         drop(shell);
-        let mut serving = std::mem::take(&mut *shells.lock());
-        let exited = timeout(TIMEOUT, serving.join_next()).await;
+        let mut tasks = std::mem::take(&mut *shells.lock());
+        let exited = timeout(TIMEOUT, tasks.join_next()).await;
         assert!(matches!(exited, Ok(Some(Ok(())))), "{exited:?}");
     }
 

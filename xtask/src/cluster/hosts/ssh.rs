@@ -50,7 +50,7 @@ const RAW_TERMINAL: &str = "if test -t 0; then stty raw -echo -iexten; export NO
 #[derive(Clone, Debug)]
 pub(super) struct Ssh {
     /// The program and the user's own options.
-    words: Vec<String>,
+    args: Vec<String>,
     destination: String,
 }
 
@@ -80,10 +80,10 @@ enum Failure {
 impl Failure {
     /// Classifies the error output of ssh, whose exit status is 255 for all of its own errors.
     fn of(errors: &str) -> Self {
-        let has = |phrases: &[&str]| phrases.iter().any(|phrase| errors.contains(phrase));
-        if has(&["Session open refused", "open failed: administratively"]) {
+        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| errors.contains(phrase));
+        if mentions(&["Session open refused", "open failed: administratively"]) {
             Self::SessionsExhausted
-        } else if has(&["_exchange_identification", "Connection reset by"]) {
+        } else if mentions(&["_exchange_identification", "Connection reset by"]) {
             Self::Dropped
         } else {
             Self::Permanent
@@ -92,9 +92,9 @@ impl Failure {
 }
 
 impl Ssh {
-    pub(super) fn new(words: &[String], destination: &str) -> Self {
+    pub(super) fn new(args: &[String], destination: &str) -> Self {
         Self {
-            words: words.to_vec(),
+            args: args.to_vec(),
             destination: destination.to_owned(),
         }
     }
@@ -159,7 +159,7 @@ impl Ssh {
         let logged = log.map(|log| ErrorOutput::to_file(&mut command, log));
         let logged = logged.transpose()?;
         let mut process = command.spawn().with_context(|| {
-            let program = &self.words[0];
+            let program = &self.args[0];
             format!("`{program}` cannot be run; install it, or name another with --ssh")
         })?;
         let stdin = process.stdin.take().context("standard input is piped")?;
@@ -202,11 +202,11 @@ impl Ssh {
     }
 
     fn command(&self, script: &str, may_share: bool) -> anyhow::Result<Command> {
-        let Some((program, words)) = self.words.split_first() else {
+        let Some((program, args)) = self.args.split_first() else {
             return Err(refusal("--ssh names no program"));
         };
         let mut command = Command::new(program);
-        command.args(words).arg("-T");
+        command.args(args).arg("-T");
         command.args(OPTIONS.into_iter().flat_map(|option| ["-o", option]));
         if !may_share {
             command.args(["-S", "none"]);
@@ -245,16 +245,16 @@ pub(crate) enum ErrorOutput {
 
 impl ErrorOutput {
     fn drain(stderr: ChildStderr) -> Self {
-        let kept = Arc::<Mutex<String>>::default();
-        let shared = Arc::clone(&kept);
+        let captured = Arc::<Mutex<String>>::default();
+        let shared = Arc::clone(&captured);
         let task = tokio::spawn(async move {
             let mut stderr = BufReader::new(stderr);
             while let Some(line) = read_line(&mut stderr).await {
-                let mut kept = shared.lock().unwrap_or_else(PoisonError::into_inner);
-                *kept = tail(&format!("{kept}{line}"));
+                let mut captured = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                *captured = tail(&format!("{captured}{line}"));
             }
         });
-        Self::Drained(task, kept)
+        Self::Drained(task, captured)
     }
 
     fn to_file(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
@@ -267,11 +267,14 @@ impl ErrorOutput {
     /// The last lines, once the process has exited.
     pub(crate) async fn tail(&mut self) -> String {
         match self {
-            Self::Drained(task, kept) => {
+            Self::Drained(task, captured) => {
                 if !task.is_finished() {
                     let _ = timeout(STDERR_TIMEOUT, task).await;
                 }
-                kept.lock().unwrap_or_else(PoisonError::into_inner).clone()
+                captured
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .clone()
             }
             Self::Logged(log, start) => {
                 let bytes = fs::read(log).unwrap_or_default();

@@ -91,7 +91,9 @@ impl Generators {
             let assignment = Assignment {
                 load: load.clone(),
                 site: index,
-                addresses: addresses.map(|(node, at)| (node.0, *at)).collect(),
+                addresses: addresses
+                    .map(|(node, address)| (node.0, *address))
+                    .collect(),
             };
             generator
                 .send(&(serde_json::to_string(&assignment)? + "\n"))
@@ -142,8 +144,8 @@ impl Generators {
             load.records
                 .replay(&journal, load.clients)
                 .with_context(context)?;
-            if let Some(why) = summary.refused {
-                load.refusals.note(&why);
+            if let Some(reason) = summary.refused {
+                load.refusals.note(&reason);
             }
         }
         Ok(())
@@ -180,19 +182,22 @@ impl Generator {
         }
     }
 
-    async fn receive(&mut self, within: Duration) -> anyhow::Result<String> {
+    async fn receive(&mut self, time_limit: Duration) -> anyhow::Result<String> {
         let mut line = String::new();
-        match timeout(within, self.session.stdout.read_line(&mut line)).await {
+        match timeout(time_limit, self.session.stdout.read_line(&mut line)).await {
             Ok(Ok(1..)) => Ok(line),
             Ok(_) => Err(self.failure("exited").await),
             Err(_) => Err(self.failure("did not respond in time").await),
         }
     }
 
-    async fn failure(&mut self, how: &str) -> anyhow::Error {
+    async fn failure(&mut self, exit_description: &str) -> anyhow::Error {
         let errors = self.session.stderr.tail().await;
         let last = errors.lines().last().unwrap_or("it printed no error");
-        anyhow!("the load generator at {} {how}: {last}", self.site)
+        anyhow!(
+            "the load generator at {} {exit_description}: {last}",
+            self.site
+        )
     }
 }
 
@@ -209,7 +214,7 @@ pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
         .context("reading the assignment; all machines must run the same version")?;
     let addresses: BTreeMap<_, _> = addresses
         .into_iter()
-        .map(|(n, at)| (NodeId(n), at))
+        .map(|(n, address)| (NodeId(n), address))
         .collect();
     crate::proc::raise_open_files_limit();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;

@@ -51,22 +51,22 @@ type Stored = Mutex<(BTreeMap<Bytes, (u64, Bytes)>, u64)>;
 
 /// The number of operations in flight, its peak, and the shortest timeout that any had.
 #[derive(Default)]
-struct Seen {
+struct InFlightStats {
     in_flight: usize,
-    most: usize,
+    peak: usize,
     shortest: Option<Duration>,
 }
 
-struct Nodes(Vec<Behaviour>, Stored, Mutex<Seen>);
+struct Nodes(Vec<Behaviour>, Stored, Mutex<InFlightStats>);
 
 impl Nodes {
     /// Executes an operation. Versions count all writes.
-    fn execute(&self, body: Bytes, keeps: bool) -> kv::Outcome {
+    fn execute(&self, body: Bytes, stores_writes: bool) -> kv::Outcome {
         let (stored, writes) = &mut *self.1.lock().expect("the lock is not poisoned");
         match kv::decode(body).expect("it is an operation") {
             kv::Operation::Put { key, value } => {
                 *writes += 1;
-                if keeps {
+                if stores_writes {
                     stored.insert(key, (*writes, value));
                 }
                 kv::Outcome::Written {
@@ -97,8 +97,8 @@ impl Caller for Nodes {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         match self.0[usize::from(replica.node.0) - 1] {
-            does @ (Behaviour::Answer | Behaviour::Slow | Behaviour::VerySlow) => {
-                let ms = match does {
+            behaviour @ (Behaviour::Answer | Behaviour::Slow | Behaviour::VerySlow) => {
+                let ms = match behaviour {
                     Behaviour::VerySlow => 1_000,
                     Behaviour::Slow => 20,
                     _ => 1,
@@ -143,17 +143,21 @@ impl Caller for Nodes {
                 };
                 Ok(Answer::Done(kv::encode(&aborted)))
             }
-            does @ (Behaviour::Store | Behaviour::Forget) => {
-                let seen = || self.2.lock().expect("the lock is not poisoned");
+            behaviour @ (Behaviour::Store | Behaviour::Forget) => {
+                let stats = || self.2.lock().expect("the lock is not poisoned");
                 {
-                    let mut seen = seen();
-                    seen.in_flight += 1;
-                    seen.most = seen.most.max(seen.in_flight);
-                    seen.shortest = Some(seen.shortest.map_or(timeout, |least| least.min(timeout)));
+                    let mut stats = stats();
+                    stats.in_flight += 1;
+                    stats.peak = stats.peak.max(stats.in_flight);
+                    stats.shortest = Some(
+                        stats
+                            .shortest
+                            .map_or(timeout, |shortest| shortest.min(timeout)),
+                    );
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                seen().in_flight -= 1;
-                let outcome = self.execute(body, matches!(does, Behaviour::Store));
+                stats().in_flight -= 1;
+                let outcome = self.execute(body, matches!(behaviour, Behaviour::Store));
                 Ok(Answer::Done(kv::encode(&outcome)))
             }
             Behaviour::Silence => {
@@ -235,8 +239,8 @@ async fn malformed_responses_fail_the_check() {
 /// The clients only write, so the loss shows only in the reads after the load.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
-    for (does, is_safe) in [(Behaviour::Store, true), (Behaviour::Forget, false)] {
-        let load = load(Contract::Register, vec![does], None);
+    for (behaviour, is_safe) in [(Behaviour::Store, true), (Behaviour::Forget, false)] {
+        let load = load(Contract::Register, vec![behaviour], None);
         let clients = clients(&load).await.expect("the workload is good");
         let running = start(&load, clients).expect("it can be run");
         running.join_all().await;
@@ -272,14 +276,14 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
     let mut client = load.client(1).expect("the workload is good");
     for key in [7, 7, 8] {
         let write = client.write_to(key).operation;
-        let moments = (Duration::ZERO, Duration::ZERO);
+        let times = (Duration::ZERO, Duration::ZERO);
         load.records
-            .remember(1, write, moments, Outcome::Timeout, None);
+            .remember(1, write, times, Outcome::Timeout, None);
     }
     assert_eq!(unread().await.as_deref(), Some("2 of 2 keys"));
     let load = Arc::into_inner(load).expect("every client has ended");
-    let why = "unchecked: 2 of 2 keys could not be read".to_owned();
-    let check = verify::judge(&load.records.close(), Some(why)).expect("it was asked for");
+    let reason = "unchecked: 2 of 2 keys could not be read".to_owned();
+    let check = verify::judge(&load.records.close(), Some(reason)).expect("it was asked for");
     assert!(!check.ok && !check.is_broken(), "{check:?}");
 }
 
@@ -288,7 +292,7 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
 #[tokio::test(start_paused = true)]
 async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
     let second = Duration::from_secs(1);
-    for (payload, clients, timeout, most, tried) in [
+    for (payload, clients, timeout, max_in_flight, attempt_timeout) in [
         (1_000_000, 4, second, 1, 2 * second),
         (16, 4, second, 128, 2 * second),
         (16, 300, 20 * second, 300, 5 * second),
@@ -298,17 +302,24 @@ async fn as_many_clients_read_as_wrote_unless_the_values_are_long() {
         (ours.workload.payload, ours.clients) = (payload, clients);
         ours.window.timeout = timeout;
         let mut client = load.client(1).expect("the workload is good");
-        for key in 0..if most == 1 { 4 } else { 400 } {
+        for key in 0..if max_in_flight == 1 { 4 } else { 400 } {
             let write = client.write_to(key).operation;
-            let moments = (Duration::ZERO, Duration::ZERO);
+            let times = (Duration::ZERO, Duration::ZERO);
             load.records
-                .remember(1, write, moments, Outcome::Timeout, None);
+                .remember(1, write, times, Outcome::Timeout, None);
         }
         let unread = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
         assert_eq!(unread.expect("the workload is good"), None);
-        let seen = load.caller.2.lock().expect("the lock is not poisoned");
-        assert_eq!(seen.most, most, "{payload} bytes, {clients} clients");
-        assert!(seen.shortest >= Some(tried), "{:?}", seen.shortest);
+        let stats = load.caller.2.lock().expect("the lock is not poisoned");
+        assert_eq!(
+            stats.peak, max_in_flight,
+            "{payload} bytes, {clients} clients"
+        );
+        assert!(
+            stats.shortest >= Some(attempt_timeout),
+            "{:?}",
+            stats.shortest
+        );
     }
 }
 
@@ -319,10 +330,10 @@ async fn more_keys_than_can_be_written_in_time_end_a_run_early() {
         let mut load = load(Contract::Register, vec![Behaviour::VerySlow], None);
         let ours = Arc::get_mut(&mut load).expect("it is ours");
         ours.workload.keys = keys;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let filled = fill(&load, |_| {}).await;
-        // The clock is the simulated one.
-        let is_early = began.elapsed() < Duration::from_secs(30);
+        // This is virtual time.
+        let is_early = started_at.elapsed() < Duration::from_secs(30);
         assert_eq!((filled.is_ok(), is_early), (is_enough, !is_enough));
         if let Err(error) = filled {
             assert!(error.to_string().contains("fewer --keys"), "{error}");
@@ -337,11 +348,14 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
     Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(2, 1);
     assert_eq!(unobserved(&load), None, "nothing was changed");
     let change = load.client(1).expect("the workload is good").write_to(7);
-    let moments = (Duration::ZERO, Duration::ZERO);
+    let times = (Duration::ZERO, Duration::ZERO);
     load.records
-        .transacted(1, &change, moments, Outcome::Done, None);
-    let why = unobserved(&load).expect("there were no reads");
-    assert!(why.starts_with("unchecked: no read completed"), "{why}");
+        .transacted(1, &change, times, Outcome::Done, None);
+    let reason = unobserved(&load).expect("there were no reads");
+    assert!(
+        reason.starts_with("unchecked: no read completed"),
+        "{reason}"
+    );
     let unread = read_all(&load, Duration::ZERO, |_, _| {}).await;
     assert_eq!(unread.expect("the workload is good"), None);
     assert_eq!(unobserved(&load), None, "now there are");
@@ -350,8 +364,8 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
 /// Regression test: with a dead majority, the check waited for each of thousands of accounts.
 #[tokio::test(start_paused = true)]
 async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
-    let within = Duration::from_secs(10);
-    for (does, unread) in [
+    let timeout = Duration::from_secs(10);
+    for (behaviour, unread) in [
         (
             Behaviour::Silence,
             Some("the accounts of 400 of 400 numbers"),
@@ -363,20 +377,24 @@ async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
         ),
         (Behaviour::Accounts, None),
     ] {
-        let mut load = load(Contract::AtomicCommit, vec![does; 3], None);
+        let mut load = load(Contract::AtomicCommit, vec![behaviour; 3], None);
         Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(4, 3);
         let mut client = load.client(1).expect("the workload is good");
         for number in 0..400 {
             let change = client.write_to(number);
-            let moments = (Duration::ZERO, Duration::ZERO);
+            let times = (Duration::ZERO, Duration::ZERO);
             load.records
-                .transacted(1, &change, moments, Outcome::Done, None);
+                .transacted(1, &change, times, Outcome::Done, None);
         }
-        let began = Instant::now();
-        let found = read_all(&load, within, |_, _| {}).await;
-        assert_eq!(found.expect("the workload is good").as_deref(), unread);
-        // The clock is the simulated one.
-        assert!(began.elapsed() < 2 * within, "{:?}", began.elapsed());
+        let started_at = Instant::now();
+        let result = read_all(&load, timeout, |_, _| {}).await;
+        assert_eq!(result.expect("the workload is good").as_deref(), unread);
+        // This is virtual time.
+        assert!(
+            started_at.elapsed() < 2 * timeout,
+            "{:?}",
+            started_at.elapsed()
+        );
     }
 }
 

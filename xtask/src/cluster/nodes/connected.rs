@@ -22,12 +22,12 @@ impl Nodes {
     /// Names the nodes that are not.
     pub(crate) async fn connected(&mut self, plan: &Plan) -> anyhow::Result<()> {
         let until = Instant::now() + CONNECT_TIMEOUT + self.slack;
-        while let Some(parted) = self.parted(plan).await {
+        while let Some(disconnection) = self.describe_disconnection(plan).await {
             if let Some(unexpected_exit) = self.unexpected_exit() {
                 return Err(unexpected_exit);
             }
             if Instant::now() >= until {
-                bail!("{parted}");
+                bail!("{disconnection}");
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -38,52 +38,56 @@ impl Nodes {
     pub(crate) async fn lost_each_other(&self, plan: &Plan) -> Option<String> {
         match plan.faults.faults.is_empty() {
             true => {
-                let parted = self.parted(plan).await?;
-                Some(format!("parted: {parted}"))
+                let disconnection = self.describe_disconnection(plan).await?;
+                Some(format!("parted: {disconnection}"))
             }
             false => None,
         }
     }
 
-    async fn parted(&self, plan: &Plan) -> Option<String> {
+    async fn describe_disconnection(&self, plan: &Plan) -> Option<String> {
         // The nodes of a baseline work alone.
         if self.hosts.is_here() || Baseline::named(&plan.name).is_some() {
             return None;
         }
-        let (nodes, mut known) = (self.alive(), BTreeMap::new());
+        let (nodes, mut connections) = (self.alive(), BTreeMap::new());
         for node in &nodes {
             let inspection = self.inspect(*node).await;
             let connected = inspection.and_then(|inspection| inspection.connected);
-            known.extend(connected.map(|connected| (*node, connected)));
+            connections.extend(connected.map(|connected| (*node, connected)));
         }
-        let (node, others) = apart(&nodes, &known)?;
-        let place = |node: NodeId| match self.address(node) {
+        let (node, others) = most_disconnected(&nodes, &connections)?;
+        let describe = |node: NodeId| match self.address(node) {
             Some(address) => format!("node {node} at {}", address.ip()),
             None => format!("node {node}"),
         };
-        let others: Vec<_> = others.into_iter().map(place).collect();
+        let others: Vec<_> = others.into_iter().map(describe).collect();
         Some(format!(
             "{} is not connected to {}: look for a firewall that drops UDP between them, or a missing route",
-            place(node),
+            describe(node),
             others.join(" and ")
         ))
     }
 }
 
-/// The node that lacks the most connections, and the nodes to which it has none. `known` holds the
+/// The node that lacks the most connections, and the nodes to which it has none. `connections` holds the
 /// connections of each node that reported them; a report from either end is enough.
-fn apart(nodes: &[NodeId], known: &BTreeMap<NodeId, Vec<u16>>) -> Option<(NodeId, Vec<NodeId>)> {
-    let lacks = |node: &NodeId, other: &NodeId| {
-        let connected = known.get(node);
+fn most_disconnected(
+    nodes: &[NodeId],
+    connections: &BTreeMap<NodeId, Vec<u16>>,
+) -> Option<(NodeId, Vec<NodeId>)> {
+    let is_disconnected = |node: &NodeId, other: &NodeId| {
+        let connected = connections.get(node);
         connected.is_some_and(|connected| !connected.contains(&other.0))
     };
-    let lacking = nodes.iter().map(|node| {
+    let missing_peers = nodes.iter().map(|node| {
         let others = nodes.iter().filter(|other| *other != node);
-        let others = others.filter(|other| lacks(node, other) || lacks(other, node));
+        let others =
+            others.filter(|other| is_disconnected(node, other) || is_disconnected(other, node));
         (*node, others.copied().collect::<Vec<_>>())
     });
-    let most = lacking.max_by_key(|(_, others)| others.len());
-    most.filter(|(_, others)| !others.is_empty())
+    let most_isolated = missing_peers.max_by_key(|(_, others)| others.len());
+    most_isolated.filter(|(_, others)| !others.is_empty())
 }
 
 #[cfg(test)]
@@ -93,17 +97,20 @@ mod tests {
     #[test]
     fn the_node_that_is_cut_off_is_named_also_when_it_tells_nothing() {
         let nodes = [1, 2, 3].map(NodeId);
-        let apart = |known: &[(u16, &[u16])]| {
-            let lists = known.iter();
+        let find_isolated = |connections: &[(u16, &[u16])]| {
+            let lists = connections.iter();
             let lists = lists.map(|(node, connected)| (NodeId(*node), connected.to_vec()));
-            let known: BTreeMap<_, _> = lists.collect();
-            apart(&nodes, &known)
+            let connections: BTreeMap<_, _> = lists.collect();
+            most_disconnected(&nodes, &connections)
         };
-        assert_eq!(apart(&[(1, &[2, 3]), (2, &[1, 3]), (3, &[1, 2])]), None);
+        assert_eq!(
+            find_isolated(&[(1, &[2, 3]), (2, &[1, 3]), (3, &[1, 2])]),
+            None
+        );
         let first = Some((NodeId(1), vec![NodeId(2), NodeId(3)]));
-        assert_eq!(apart(&[(1, &[]), (2, &[3]), (3, &[2])]), first);
-        assert_eq!(apart(&[(2, &[3]), (3, &[2])]), first);
+        assert_eq!(find_isolated(&[(1, &[]), (2, &[3]), (3, &[2])]), first);
+        assert_eq!(find_isolated(&[(2, &[3]), (3, &[2])]), first);
         // An unknown connection does not count as missing.
-        assert_eq!(apart(&[(2, &[1, 3])]), None);
+        assert_eq!(find_isolated(&[(2, &[1, 3])]), None);
     }
 }

@@ -16,7 +16,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of pings per node. The fastest counts, to filter out CPU delays.
 const PINGS: usize = 3;
 /// The round-trip time to assume if no node responds. Hardly any path on Earth is longer.
-const FAR: Duration = Duration::from_secs(1);
+const FALLBACK_RTT: Duration = Duration::from_secs(1);
 
 /// How long new nodes may take to connect to each other, in addition to some round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -27,9 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Distance {
     /// The round trip from this machine to the node.
-    away: Duration,
+    client_rtt: Duration,
     /// The longest round trip that the node reports to a peer.
-    between: Duration,
+    peer_rtt: Duration,
     /// Whether it has reported the round trips to all peers.
     is_complete: bool,
     /// Whether it will report more once it is connected to all peers.
@@ -42,13 +42,13 @@ impl Distance {
         // A baseline has no peers.
         self.is_complete |= others == 0;
         let status: Measured = serde_json::from_str(status).unwrap_or_default();
-        let Some(told) = status.round_trips_us else {
+        let Some(round_trips) = status.round_trips_us else {
             return;
         };
-        self.is_complete = told.len() >= others;
+        self.is_complete = round_trips.len() >= others;
         self.is_connecting = !self.is_complete;
-        let between = told.values().copied().max();
-        self.between = between.map_or(self.between, Duration::from_micros);
+        let peer_rtt = round_trips.values().copied().max();
+        self.peer_rtt = peer_rtt.map_or(self.peer_rtt, Duration::from_micros);
     }
 }
 
@@ -60,20 +60,20 @@ struct Measured {
 
 /// Polls the nodes that were not yet connected to all `others`. A nearby node responds to every
 /// ping before it has connected to a distant one.
-async fn ask_again(
-    known: &mut [(NodeId, Distance)],
+async fn poll_until_connected(
+    measured: &mut [(NodeId, Distance)],
     others: usize,
-    within: Duration,
-    ask: impl AsyncFn(NodeId, Duration) -> Option<String>,
+    timeout: Duration,
+    fetch_status: impl AsyncFn(NodeId, Duration) -> Option<String>,
 ) {
-    let until = Instant::now() + within;
-    while known.iter().any(|(_, distance)| distance.is_connecting) {
-        for (node, distance) in known.iter_mut().filter(|(_, node)| node.is_connecting) {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+    let until = Instant::now() + timeout;
+    while measured.iter().any(|(_, distance)| distance.is_connecting) {
+        for (node, distance) in measured.iter_mut().filter(|(_, node)| node.is_connecting) {
+            let remaining = until.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return;
             }
-            if let Some(status) = ask(*node, left).await {
+            if let Some(status) = fetch_status(*node, remaining).await {
                 distance.learn(&status, others);
             }
         }
@@ -83,66 +83,69 @@ async fn ask_again(
 
 /// The longest round trip to or between `nodes` nodes, and whether it is partly an estimate.
 fn longest(distances: &[Distance], nodes: usize) -> (Duration, bool) {
-    let mut away: Vec<_> = distances.iter().map(|node| node.away).collect();
-    away.sort_unstable();
-    if away.len() < nodes {
+    let mut client_rtts: Vec<_> = distances.iter().map(|node| node.client_rtt).collect();
+    client_rtts.sort_unstable();
+    if client_rtts.len() < nodes {
         // Assume that an unresponsive node is as far away as the farthest.
-        away.resize(nodes, away.last().copied().unwrap_or(FAR));
+        client_rtts.resize(nodes, client_rtts.last().copied().unwrap_or(FALLBACK_RTT));
     }
     // The direct path between two nodes is rarely longer than the one through this machine.
-    let detour: Duration = away.iter().rev().take(2).sum();
-    let between = distances.iter().map(|node| node.between).max();
-    let known = between.unwrap_or_default().max(detour);
+    let detour: Duration = client_rtts.iter().rev().take(2).sum();
+    let peer_rtt = distances.iter().map(|node| node.peer_rtt).max();
+    let longest_known = peer_rtt.unwrap_or_default().max(detour);
     let is_known = distances.len() == nodes && distances.iter().all(|node| node.is_complete);
     match is_known {
-        true => (known, false),
+        true => (longest_known, false),
         // It is hardly ever twice as long.
-        false => (known.max(2 * detour), true),
+        false => (longest_known.max(2 * detour), true),
     }
 }
 
 impl Nodes {
     /// Measures the round-trip times, and extends the timeouts accordingly.
     pub(super) async fn measure_distances(&mut self) {
-        let mut asking = JoinSet::new();
+        let mut requests = JoinSet::new();
         let nodes = self.alive();
         let count = nodes.len() - 1;
         for node in nodes {
             let operator = Arc::clone(self.operator());
-            asking.spawn(timeout(PING_TIMEOUT, async move {
+            requests.spawn(timeout(PING_TIMEOUT, async move {
                 // The first response includes a handshake.
                 operator.inspect(node, PING_TIMEOUT).await.ok()?;
                 let mut distance = Distance {
-                    away: PING_TIMEOUT,
+                    client_rtt: PING_TIMEOUT,
                     ..Distance::default()
                 };
                 for _ in 0..PINGS {
-                    let asked = Instant::now();
+                    let sent_at = Instant::now();
                     let status = operator.inspect(node, PING_TIMEOUT).await.ok()?;
-                    distance.away = distance.away.min(asked.elapsed());
+                    distance.client_rtt = distance.client_rtt.min(sent_at.elapsed());
                     distance.learn(&status, count);
                 }
                 Some((node, distance))
             }));
         }
-        let responses = asking.join_all().await.into_iter();
-        let mut known: Vec<_> = responses
+        let responses = requests.join_all().await.into_iter();
+        let mut measured: Vec<_> = responses
             .filter_map(|response| response.ok().flatten())
             .collect();
-        let distances = |known: &[(NodeId, Distance)]| -> Vec<_> {
-            known.iter().map(|(_, distance)| *distance).collect()
+        let distances = |measured: &[(NodeId, Distance)]| -> Vec<_> {
+            measured.iter().map(|(_, distance)| *distance).collect()
         };
         // The estimate for the missing round trips bounds the wait for them.
-        let within = CONNECT_TIMEOUT + longest(&distances(&known), count + 1).0;
+        let time_limit = CONNECT_TIMEOUT + longest(&distances(&measured), count + 1).0;
         let operator = self.operator();
-        ask_again(&mut known, count, within, async |node, within| {
-            operator.inspect(node, within).await.ok()
-        })
+        poll_until_connected(
+            &mut measured,
+            count,
+            time_limit,
+            async |node, time_limit| operator.inspect(node, time_limit).await.ok(),
+        )
         .await;
-        let known = distances(&known);
-        let away = known.iter().map(|node| node.away);
-        self.away = away.max().unwrap_or(FAR);
-        let (longest, is_assumed) = longest(&known, count + 1);
+        let measured = distances(&measured);
+        let client_rtts = measured.iter().map(|node| node.client_rtt);
+        self.away = client_rtts.max().unwrap_or(FALLBACK_RTT);
+        let (longest, is_assumed) = longest(&measured, count + 1);
         if is_assumed {
             crate::output::eshowln!(
                 "not every node reports its round-trip times; timeouts assume {} ms",
@@ -162,13 +165,13 @@ mod tests {
     fn the_longest_way_counts_whether_clients_or_nodes_have_measured_it() {
         let ms = Duration::from_millis;
         let nodes = |distances: [(u64, u64); 3]| {
-            let known = distances.map(|(away, between)| Distance {
-                away: ms(away),
-                between: ms(between),
+            let measured = distances.map(|(client_rtt, peer_rtt)| Distance {
+                client_rtt: ms(client_rtt),
+                peer_rtt: ms(peer_rtt),
                 is_complete: true,
                 is_connecting: false,
             });
-            longest(&known, 3).0
+            longest(&measured, 3).0
         };
         assert_eq!(nodes([(1, 0), (280, 0), (1, 0)]), ms(281));
         assert_eq!(nodes([(1, 600), (280, 600), (1, 1)]), ms(600));
@@ -179,31 +182,31 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_is_not_connected_yet_is_asked_again() {
         let early = r#"{"node": 1, "round_trips_us": {"2": 90}}"#;
-        let later = r#"{"node": 1, "round_trips_us": {"2": 90, "3": 1500}}"#;
+        let later_status = r#"{"node": 1, "round_trips_us": {"2": 90, "3": 1500}}"#;
         let (mut near, mut host) = (Distance::default(), Distance::default());
         near.learn(early, 2);
         host.learn(r#"{"node": 2, "groups": []}"#, 2);
-        let mut known = [(NodeId(1), near), (NodeId(2), host)];
-        let responses = Mutex::new(vec![later, early]);
-        let ask = async |node: NodeId, _: Duration| {
+        let mut measured = [(NodeId(1), near), (NodeId(2), host)];
+        let responses = Mutex::new(vec![later_status, early]);
+        let fetch_status = async |node: NodeId, _: Duration| {
             assert_eq!(node, NodeId(1), "the other one never tells");
             let response = responses.lock().expect("the lock is not poisoned").pop();
             response.map(str::to_owned)
         };
-        ask_again(&mut known, 2, Duration::from_secs(3600), ask).await;
-        let [(_, near), (_, host)] = known;
+        poll_until_connected(&mut measured, 2, Duration::from_secs(3600), fetch_status).await;
+        let [(_, near), (_, host)] = measured;
         assert!(near.is_complete && !host.is_complete);
-        assert_eq!(near.between, Duration::from_micros(1500));
+        assert_eq!(near.peer_rtt, Duration::from_micros(1500));
     }
 
     #[test]
     fn of_a_node_that_runs_alone_nothing_is_unknown() {
-        let mut alone = Distance {
-            away: Duration::from_millis(40),
+        let mut single_node = Distance {
+            client_rtt: Duration::from_millis(40),
             ..Distance::default()
         };
-        alone.learn(r#"{"leader": 1}"#, 0);
-        assert_eq!(longest(&[alone], 1), (alone.away, false));
+        single_node.learn(r#"{"leader": 1}"#, 0);
+        assert_eq!(longest(&[single_node], 1), (single_node.client_rtt, false));
     }
 
     /// Nodes with several groups do not report round trips, and a node may not respond at all.
@@ -211,19 +214,19 @@ mod tests {
     fn an_unknown_distance_is_not_taken_for_zero() {
         let ms = Duration::from_millis;
         let near = Distance {
-            away: ms(40),
-            between: ms(90),
+            client_rtt: ms(40),
+            peer_rtt: ms(90),
             is_complete: true,
             is_connecting: false,
         };
         assert_eq!(longest(&[near; 3], 3), (ms(90), false));
         let silent_about_others = Distance {
-            between: ms(0),
+            peer_rtt: ms(0),
             is_complete: false,
             ..near
         };
         assert_eq!(longest(&[silent_about_others; 3], 3), (ms(160), true));
         assert_eq!(longest(&[near], 3), (ms(160), true));
-        assert_eq!(longest(&[], 3), (4 * FAR, true));
+        assert_eq!(longest(&[], 3), (4 * FALLBACK_RTT, true));
     }
 }

@@ -40,15 +40,15 @@ impl Nodes {
             Some(false) => PROBE_TIMEOUT / 10,
             _ => PROBE_TIMEOUT,
         };
-        let responds = responds(address, limit + self.slack)
+        let is_responsive = responds(address, limit + self.slack)
             .await
             .with_context(|| {
                 format!(
                     "cannot send UDP to node {node} at {address}; check the route and the firewall"
                 )
             })?;
-        host.first_probe_succeeded.get_or_init(|| responds);
-        if !responds {
+        host.first_probe_succeeded.get_or_init(|| is_responsive);
+        if !is_responsive {
             bail!(
                 "node {node} listens at {address}, but does not respond to UDP from this machine; \
                  allow all UDP ports in the firewall, or run this command inside the nodes' network"

@@ -57,7 +57,8 @@ mod tests {
         assert!(nodes.leaders().await.is_empty());
     }
 
-    /// Its clients wait for the same round trip, so it writes less than once per second.
+    /// The node's clients wait for the same round trip, so the node writes less than once per
+    /// second.
     #[tokio::test]
     async fn node_with_long_links_has_time_to_reach_its_fatal_write() {
         let mut program = Command::new("sh");

@@ -3,10 +3,10 @@ use crate::flags::{Arguments, Command};
 use clap::Parser as _;
 
 fn flags(line: &str) -> ClusterFlags {
-    let words = ["xtask", "cluster"]
+    let args = ["xtask", "cluster"]
         .into_iter()
         .chain(line.split_whitespace());
-    match Arguments::parse_from(words).command {
+    match Arguments::parse_from(args).command {
         Command::Cluster(flags) => *flags,
         _ => unreachable!("it is the cluster's"),
     }
@@ -95,10 +95,13 @@ fn clients_wait_longer_where_links_are_long_unless_told_otherwise() {
     ] {
         let plans = plans(&flags(line), &["a"], &[], &[], 7).expect("it can be run");
         assert_eq!(plans[0].window.timeout, Duration::from_millis(timeout));
-        // As measured where the nodes are on other machines.
-        let far = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
-        let is_told = line.contains("--timeout");
-        assert_eq!(far.as_secs(), if is_told { 0 } else { 10 });
+        // Slack is measured when the nodes run on other machines.
+        let with_slack = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
+        let has_explicit_timeout = line.contains("--timeout");
+        assert_eq!(
+            with_slack.as_secs(),
+            if has_explicit_timeout { 0 } else { 10 }
+        );
     }
 }
 
@@ -107,11 +110,11 @@ fn election_timeout_applies_only_to_algorithms_with_elections() {
     let flags = flags("--election-timeout 2s");
     let plans = |names: &[&'static str]| plans(&flags, names, &[], &[], 7);
     let both = plans(&["paxos", "raft"]).expect("raft elects");
-    let given: Vec<_> = both.iter().map(|plan| plan.election_timeout).collect();
-    assert_eq!(given, [None, Some(Duration::from_secs(2))]);
+    let timeouts: Vec<_> = both.iter().map(|plan| plan.election_timeout).collect();
+    assert_eq!(timeouts, [None, Some(Duration::from_secs(2))]);
     // New nodes wait for an election timeout before one becomes leader.
-    let waits = |plan: &Plan| plan.startup_timeout(Duration::ZERO);
-    assert!(waits(&both[1]) >= waits(&both[0]) + 2 * Duration::from_secs(2));
+    let startup_timeout = |plan: &Plan| plan.startup_timeout(Duration::ZERO);
+    assert!(startup_timeout(&both[1]) >= startup_timeout(&both[0]) + 2 * Duration::from_secs(2));
     assert!(plans(&["paxos"]).is_err());
 }
 
@@ -133,8 +136,8 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
     let both = ["raft", "twophase"];
     assert_eq!(chosen("--shards 4", &both).expect("all"), ["twophase"]);
     assert!(chosen("--shards 4 --algorithm 2pc,raft", &both).is_err());
-    let apart = flags("--shards 4 --coordinator apart");
-    assert!(plans(&apart, &["twophase"], &[], &[], 7).is_err());
+    let separate = flags("--shards 4 --coordinator apart");
+    assert!(plans(&separate, &["twophase"], &[], &[], 7).is_err());
 
     let baselines = [("echo", Durability::Memory)];
     let plans = |line| plans(&flags(line), &["raft"], &baselines, &[], 7).expect("it is good");

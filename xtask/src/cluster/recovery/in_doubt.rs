@@ -72,7 +72,7 @@ pub(super) async fn poll(
     node: NodeId,
     mut observe: impl FnMut(&BTreeSet<Transaction>, u64) -> ControlFlow<()>,
 ) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let response = client
             .read_at(node, body(&Operation::Audit {}), RESPONSE_TIMEOUT)
@@ -85,7 +85,7 @@ pub(super) async fn poll(
         {
             return;
         }
-        sleep(POLL_INTERVAL_MIN.max(began.elapsed() / PRECISION)).await;
+        sleep(POLL_INTERVAL_MIN.max(started_at.elapsed() / PRECISION)).await;
     }
 }
 

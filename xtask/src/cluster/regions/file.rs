@@ -109,7 +109,12 @@ fn markdown_blocks(text: &str) -> Vec<Block> {
         let [header, (_, rule), body @ ..] = lines else {
             return None;
         };
-        if !rule.contains('-') || !rule.trim().chars().all(|letter| "|-: ".contains(letter)) {
+        if !rule.contains('-')
+            || !rule
+                .trim()
+                .chars()
+                .all(|character| "|-: ".contains(character))
+        {
             return None;
         }
         let mut rows: Vec<_> = [header].into_iter().chain(body).map(row).collect();
@@ -153,7 +158,7 @@ fn has_time(row: &Row) -> bool {
 fn add_pairs(table: &mut Table, rows: &[Row]) -> Result<(), String> {
     let (titles, body) = rows.split_at(rows.iter().position(has_time).unwrap_or(0));
     if let Some(heading) = titles.last().and_then(|row| row.cells.get(2)) {
-        let mut words = heading.split(|letter: char| !letter.is_alphabetic());
+        let mut words = heading.split(|character: char| !character.is_alphabetic());
         if words.any(|word| OTHER_UNITS.contains(&word.to_lowercase().as_str())) {
             return Err(format!(
                 "`{heading}` is not in milliseconds; convert the times"
@@ -215,14 +220,14 @@ fn rows(text: &str, separator: u8) -> Vec<Row> {
     let mut rows = Vec::new();
     // Reading cannot fail: the input is valid UTF-8 in memory, and rows may differ in length.
     for record in reader.from_reader(text.as_bytes()).records().flatten() {
-        let tidy = |cell: &str| {
+        let clean = |cell: &str| {
             // A quote after a space, as in `a, "b"`, is part of the cell for the CSV reader.
             let cell = cell.trim();
             let unquoted = cell.strip_prefix('"').and_then(|c| c.strip_suffix('"'));
             let words = unquoted.unwrap_or(cell).split_whitespace();
             words.collect::<Vec<_>>().join(" ")
         };
-        let mut cells: Vec<_> = record.iter().map(tidy).collect();
+        let mut cells: Vec<_> = record.iter().map(clean).collect();
         while cells.pop_if(|cell| cell.is_empty()).is_some() {}
         if !cells.is_empty() {
             // The reader's position is before the empty lines that precede the record.
@@ -239,8 +244,9 @@ fn rows(text: &str, separator: u8) -> Vec<Row> {
 /// titles. Returns the names, and the rows below without the columns left of the matrix.
 fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
     let candidates = rows.iter().enumerate().take(TITLE_ROWS_MAX + 1);
-    let mut pairs = candidates.flat_map(|(at, a)| rows[at + 1..].iter().map(move |b| (at, a, b)));
-    let (header, margin, names) = pairs.find_map(|(at, a, b)| {
+    let mut pairs =
+        candidates.flat_map(|(index, a)| rows[index + 1..].iter().map(move |b| (index, a, b)));
+    let (header, margin, names) = pairs.find_map(|(index, a, b)| {
         let margin = b.cells.iter().position(|cell| !cell.is_empty())?;
         let label = &b.cells[margin];
         // R omits the corner cell.
@@ -249,7 +255,7 @@ fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
         // A symmetric matrix without names would match too, with its times as the names.
         let is_data = is_number(&a.cells[margin]);
         let is_header = !is_data && names.len() >= 2 && position(names, label).is_some();
-        is_header.then(|| (at, margin, names.to_vec()))
+        is_header.then(|| (index, margin, names.to_vec()))
     })?;
     let mut body = rows.split_off(header + 1);
     for row in &mut body {
@@ -275,9 +281,9 @@ fn add_matrix(table: &mut Table, names: &[String], body: &[Row]) -> Result<(), S
         if label.is_empty() {
             return Err(format!("line {line}: the first column names no region"));
         }
-        let known = table.names.len();
+        let known_regions = table.names.len();
         let from = table.intern(label);
-        if from == known {
+        if from == known_regions {
             table.row_without_column.get_or_insert((*line, from));
         }
         if seen.contains(&from) {

@@ -63,5 +63,7 @@ fn find(names: &[String], name: &str) -> Option<usize> {
 
 fn position(names: &[String], name: &str) -> Option<usize> {
     let name = name.to_lowercase();
-    names.iter().position(|known| known.to_lowercase() == name)
+    names
+        .iter()
+        .position(|candidate| candidate.to_lowercase() == name)
 }

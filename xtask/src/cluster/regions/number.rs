@@ -23,11 +23,11 @@ fn digits(cell: &str) -> String {
 
 /// The point or comma in a number such as `1.234`, where it may also separate thousands.
 fn ambiguous_mark(number: &str) -> Option<char> {
-    let mark = number.chars().find(|letter| ".,".contains(*letter))?;
-    let (whole, fraction) = number.split_once(mark)?;
-    let grouped: f64 = format!("{whole}{fraction}").parse().ok()?;
+    let separator = number.chars().find(|character| ".,".contains(*character))?;
+    let (integer_part, fraction) = number.split_once(separator)?;
+    let grouped: f64 = format!("{integer_part}{fraction}").parse().ok()?;
     let is_plausible = (1_000.0..=ROUND_TRIP_MAX_MS).contains(&grouped);
-    (fraction.len() == 3 && is_plausible).then_some(mark)
+    (fraction.len() == 3 && is_plausible).then_some(separator)
 }
 
 /// The value of a cell. The other cells show which mark is the decimal one.
@@ -36,15 +36,15 @@ pub(super) fn milliseconds<'a>(
     all: impl Iterator<Item = &'a str>,
 ) -> Result<f64, String> {
     let mut number = digits(cell);
-    if let Some(mark) = ambiguous_mark(&number) {
+    if let Some(separator) = ambiguous_mark(&number) {
         let mut others = all.map(digits);
-        let decimal_mark = |other: &str| other.chars().rfind(|letter| ".,".contains(*letter));
-        if !others
-            .any(|other| decimal_mark(&other) == Some(mark) && ambiguous_mark(&other).is_none())
-        {
+        let decimal_mark = |other: &str| other.chars().rfind(|character| ".,".contains(*character));
+        if !others.any(|other| {
+            decimal_mark(&other) == Some(separator) && ambiguous_mark(&other).is_none()
+        }) {
             return Err(format!(
                 "is ambiguous; write {} for thousands, or {number}0 for a fraction",
-                number.replace(mark, "")
+                number.replace(separator, "")
             ));
         }
     }

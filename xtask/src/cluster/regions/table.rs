@@ -60,7 +60,7 @@ impl Table {
         };
         let table = table
             .and_then(|table| table.place_nodes(flags.nodes_at.as_deref(), flags.nodes.is_some()))
-            .map_err(|why| refusal(format!("{source}: {why}")))?;
+            .map_err(|error| refusal(format!("{source}: {error}")))?;
         Ok(Some(Self { source, ..table }))
     }
 
@@ -123,7 +123,7 @@ impl Table {
     pub(crate) fn select(&self, nodes: u16, clients_at: Option<&str>) -> anyhow::Result<Regions> {
         let (regions, warnings) = self
             .regions(nodes.into(), clients_at)
-            .map_err(|why| refusal(format!("{}: {why}", self.source)))?;
+            .map_err(|error| refusal(format!("{}: {error}", self.source)))?;
         for warning in warnings {
             eshowln!("warning: {}: {warning}", self.source);
         }
@@ -148,7 +148,7 @@ impl Table {
             let names_nodes = number.eq_ignore_ascii_case("all") || number.parse::<u64>().is_ok();
             match self.find("--clients-at", word) {
                 Ok(region) if !selected.contains(&region) => selected.push(region),
-                Err(why) if !names_nodes => return Err(why),
+                Err(error) if !names_nodes => return Err(error),
                 _ => {}
             }
         }
@@ -177,11 +177,11 @@ impl Table {
         super::find(&self.names, name).ok_or_else(|| {
             let lower: Vec<_> = self.names.iter().map(|name| name.to_lowercase()).collect();
             let suggestion = meant(name, lower.iter().map(String::as_str));
-            let known = match self.names.len() {
+            let known_names = match self.names.len() {
                 ..=LISTED_MAX => self.names.join(", "),
                 count => format!("the file's {count} regions"),
             };
-            format!("`{name}` in {flag} is not one of {known}{suggestion}")
+            format!("`{name}` in {flag} is not one of {known_names}{suggestion}")
         })
     }
 
@@ -229,9 +229,9 @@ impl Table {
     fn cell_ms(&self, from: usize, to: usize) -> Result<Option<f64>, String> {
         let mut first: Option<(u64, f64)> = None;
         for cell in self.cells.iter().filter(|c| (c.from, c.to) == (from, to)) {
-            let invalid = |why: String| {
+            let invalid = |reason: String| {
                 let (line, from, to) = (cell.line, &self.names[from], &self.names[to]);
-                format!("line {line}, {from} to {to}: `{}` {why}", cell.text)
+                format!("line {line}, {from} to {to}: `{}` {reason}", cell.text)
             };
             let all = self.cells.iter().map(|cell| cell.text.as_str());
             let ms = milliseconds(&cell.text, all).map_err(invalid)?;

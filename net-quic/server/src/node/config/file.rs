@@ -127,9 +127,9 @@ impl Config {
         let listen: HostAddress = file.get("listen")?.as_str()?.parse().ok()?;
         let name = listen.name()?;
         let others = self.others();
-        let far = others.values().find(|other| is_remote(other))?;
+        let remote_peer = others.values().find(|other| is_remote(other))?;
         Some(format!(
-            "listen = \"{listen}\": `{name}` is {} here, where {far} cannot reach it: write \"[::]:{}\"",
+            "listen = \"{listen}\": `{name}` is {} here, where {remote_peer} cannot reach it: write \"[::]:{}\"",
             self.listen.ip(),
             self.listen.port()
         ))
@@ -139,19 +139,19 @@ impl Config {
     /// Accepts such a path if it exists.
     fn problems_of_paths(&self, directory: &Path) -> Vec<String> {
         let identity = &self.identity;
-        let named = [
+        let paths = [
             ("data", Some(&self.data)),
             ("certificate", Some(&identity.certificate)),
             ("key", Some(&identity.key)),
             ("authority", Some(&identity.authority)),
             ("revoked", identity.revoked.as_ref()),
         ];
-        let named = named
+        let paths = paths
             .into_iter()
             .filter_map(|(key, path)| Some((key, path?.display())));
-        let named = named.map(|(key, path)| (key, path.to_string()));
+        let paths = paths.map(|(key, path)| (key, path.to_string()));
         let unknown =
-            named.filter(|(_, path)| path.starts_with('~') && !directory.join(path).exists());
+            paths.filter(|(_, path)| path.starts_with('~') && !directory.join(path).exists());
         let problem = |(key, path)| {
             format!(
                 "{key} = \"{path}\": `~` is not expanded: write the full path, or `./{path}` for a \
@@ -181,8 +181,8 @@ impl Config {
 
 /// Whether `host` resolves to a non-loopback address. False if it cannot be resolved at the moment.
 fn is_remote(host: &HostAddress) -> bool {
-    let found = host.to_string().to_socket_addrs();
-    found.is_ok_and(|mut found| found.any(|address| !address.ip().is_loopback()))
+    let resolved = host.to_string().to_socket_addrs();
+    resolved.is_ok_and(|mut resolved| resolved.any(|address| !address.ip().is_loopback()))
 }
 
 /// A TOML error in one line: its line number and message, without the excerpt of the file.
@@ -220,8 +220,8 @@ fn misplaced(message: &str) -> String {
     };
     // Try the key at the top level. If it belongs there, parsing fails for another reason, such as
     // its value.
-    let alone = toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
-    match alone.try_into::<Config>() {
+    let single_key = toml::Table::from_iter([(key.to_owned(), toml::Value::Array(Vec::new()))]);
+    match single_key.try_into::<Config>() {
         Err(error) if !error.message().starts_with("unknown field") => {
             format!(". `{key}` is a top-level setting: write it above `[identity]`")
         }

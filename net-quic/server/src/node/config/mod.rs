@@ -253,16 +253,16 @@ impl Config {
     /// Reports two nodes with the same address. `can_change` is whether the membership can change,
     /// in which case one `[[peer]]` may belong to a removed node.
     pub fn shared_address(&self, can_change: bool) -> Option<String> {
-        let places = self.peers.iter().map(|peer| (&peer.address, peer.node));
-        let mut places: Vec<_> = places.collect();
-        places.sort_unstable();
-        let [(address, one), (_, other)] = places.array_windows().find(|[a, b]| a.0 == b.0)?;
+        let addresses = self.peers.iter().map(|peer| (&peer.address, peer.node));
+        let mut addresses: Vec<_> = addresses.collect();
+        addresses.sort_unstable();
+        let [(address, first), (_, other)] = addresses.array_windows().find(|[a, b]| a.0 == b.0)?;
         let remedy = match can_change {
             true => ". If one of them was removed from the group, give it an unused address",
             false => "",
         };
         Some(format!(
-            "nodes {one} and {other} have the same address in their [[peer]], {address}: correct one of them{remedy}"
+            "nodes {first} and {other} have the same address in their [[peer]], {address}: correct one of them{remedy}"
         ))
     }
 
@@ -275,8 +275,11 @@ impl Config {
 
     /// The addresses of all nodes, including this one if it is known.
     pub fn hosts(&self) -> BTreeMap<NodeId, HostAddress> {
-        let own = self.announced().ok().map(|own| (NodeId(self.node), own));
-        self.others().into_iter().chain(own).collect()
+        let own_address = self
+            .announced()
+            .ok()
+            .map(|own_address| (NodeId(self.node), own_address));
+        self.others().into_iter().chain(own_address).collect()
     }
 
     /// The address that this node advertises: that of its own `[[peer]]`, or else its listen
@@ -285,11 +288,11 @@ impl Config {
     /// # Errors
     /// A message if other nodes cannot connect to that address.
     pub fn announced(&self) -> Result<HostAddress, String> {
-        let own = self.peers.iter().find(|peer| peer.node == self.node);
-        if let Some(own) = own {
-            return own.host();
+        let own_entry = self.peers.iter().find(|peer| peer.node == self.node);
+        if let Some(own_entry) = own_entry {
+            return own_entry.host();
         }
-        HostAddress::try_from(self.listen).map_err(|why| format!("listen: {why}"))
+        HostAddress::try_from(self.listen).map_err(|error| format!("listen: {error}"))
     }
 
     /// Whether preferred leaders are derived from each group's current voters.
@@ -321,8 +324,8 @@ impl Config {
 
     /// How many nodes there are.
     pub fn nodes(&self) -> u16 {
-        let listed = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
-        self.supervisor.map_or(listed, |parent| parent.nodes)
+        let peer_count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
+        self.supervisor.map_or(peer_count, |parent| parent.nodes)
     }
 
     /// The durability setting in the library's terms.
@@ -335,20 +338,24 @@ impl Config {
 
     /// The disk IDs in the file, including this node's.
     pub fn disks(&self) -> BTreeMap<NodeId, DiskId> {
-        let named = |peer: &Peer| Some((NodeId(peer.node), peer.disk?.0));
-        let own = self.disk.map(|disk| (NodeId(self.node), disk.0));
-        self.peers.iter().filter_map(named).chain(own).collect()
+        let disk_of = |peer: &Peer| Some((NodeId(peer.node), peer.disk?.0));
+        let own_disk = self.disk.map(|disk| (NodeId(self.node), disk.0));
+        self.peers
+            .iter()
+            .filter_map(disk_of)
+            .chain(own_disk)
+            .collect()
     }
 }
 
 /// The preferred leader of one of several groups, assigned round-robin. `None` if `nodes` is empty.
 pub fn preferred_leader(group: GroupId, nodes: &[NodeId]) -> Option<NodeId> {
-    let place = group.0.saturating_sub(1) as usize;
+    let group_index = group.0.saturating_sub(1) as usize;
     nodes
         .iter()
         .copied()
         .cycle()
-        .nth(place % nodes.len().max(1))
+        .nth(group_index % nodes.len().max(1))
 }
 
 const fn one() -> u32 {

@@ -3,7 +3,7 @@
 use super::*;
 use std::{fs, path::Path, time::Duration};
 
-const GOOD: &str = r#"
+const VALID_CONFIG: &str = r#"
 algorithm = "paxos"
 node = 1
 listen = "127.0.0.1:4700"
@@ -28,7 +28,7 @@ fn read(name: &str, text: &str) -> anyhow::Result<Config> {
 fn relative_paths_are_relative_to_the_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("paths.toml");
-    fs::write(&file, GOOD).expect("the test directory is writable");
+    fs::write(&file, VALID_CONFIG).expect("the test directory is writable");
     let config = Config::read(&file).expect("it is good");
     assert_eq!(config.data, dir.path().join("data"));
     assert_eq!(config.identity.key, Path::new("/etc/node-1.key"));
@@ -37,7 +37,7 @@ fn relative_paths_are_relative_to_the_file() {
 
 #[test]
 fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
-    for (name, from, to, says) in [
+    for (name, from, to, expected) in [
         (
             "missing",
             "node = 1\nlisten",
@@ -129,10 +129,10 @@ fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
             "key = \"~/node-1.key\": `~` is not expanded",
         ),
     ] {
-        let text = GOOD.replacen(from, to, 1);
-        assert_ne!(text, GOOD, "{name}");
+        let text = VALID_CONFIG.replacen(from, to, 1);
+        assert_ne!(text, VALID_CONFIG, "{name}");
         let error = read(name, &text).expect_err(name).to_string();
-        assert!(error.contains(says), "{error}");
+        assert!(error.contains(expected), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 }
@@ -142,7 +142,7 @@ fn values_take_the_units_of_flags() {
     let lines =
         "snapshot_bytes = \"64MiB\"\nclients = \"2k\"\ncalls_open = 1_000\nidle_poll = \"1.5 us\"";
     let lines = format!("log_memory = \"8MiB\"\n{lines}");
-    let config = read("units", &format!("{lines}{GOOD}")).expect("it is good");
+    let config = read("units", &format!("{lines}{VALID_CONFIG}")).expect("it is good");
     assert_eq!(config.log_memory, Some(8 << 20));
     assert_eq!(config.snapshot_bytes, 64 << 20);
     assert_eq!(
@@ -168,7 +168,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
         ("idle_poll = true", "such as 500ms"),
         ("clients = \"many\"", "such as 64 or 10k"),
     ] {
-        let error = read("quantity", &format!("{line}{GOOD}")).expect_err(line);
+        let error = read("quantity", &format!("{line}{VALID_CONFIG}")).expect_err(line);
         let error = error.to_string();
         assert!(
             error.contains("line 1: ") && error.contains(advice),
@@ -181,7 +181,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
 /// The advice to move a key to the top applies only to top-level settings.
 #[test]
 fn an_unknown_key_gets_no_advice_to_move_it() {
-    let text = GOOD.replacen("authority", "autority", 1);
+    let text = VALID_CONFIG.replacen("authority", "autority", 1);
     let error = read("typo", &text).expect_err("no such key").to_string();
     assert!(error.contains("unknown field `autority`"), "{error}");
     assert!(!error.contains("above `[identity]`"), "{error}");
@@ -189,28 +189,28 @@ fn an_unknown_key_gets_no_advice_to_move_it() {
 
 #[test]
 fn peers_are_told_the_advertised_address_and_not_the_listen_address() {
-    let everywhere = GOOD.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
+    let everywhere = VALID_CONFIG.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
     let config = read("announced", &everywhere).expect("it is good");
     let announced = config.announced().map(|host| host.to_string());
     assert_eq!(announced.as_deref(), Ok("127.0.0.1:4700"));
-    let mut alone = config;
-    alone.peers[0].address = "0.0.0.0:4700".to_owned();
+    let mut single_node = config;
+    single_node.peers[0].address = "0.0.0.0:4700".to_owned();
     assert_eq!(
-        alone.problems(),
+        single_node.problems(),
         [""; 0],
         "as before, it need not be reached"
     );
-    let why = alone.announced().expect_err("no node is there");
-    assert!(why.contains("to listen at"), "{why}");
-    alone.peers.clear();
-    let why = alone.announced().expect_err("it listens everywhere");
-    assert!(why.starts_with("listen: "), "{why}");
+    let reason = single_node.announced().expect_err("no node is there");
+    assert!(reason.contains("to listen at"), "{reason}");
+    single_node.peers.clear();
+    let reason = single_node.announced().expect_err("it listens everywhere");
+    assert!(reason.starts_with("listen: "), "{reason}");
 }
 
 #[test]
 fn leaders_of_many_groups_are_spread_unless_the_file_prefers_some() {
     let two = "[[peer]]\nnode = 4\naddress = \"127.0.0.1:4704\"\n[[peer]]";
-    let text = GOOD
+    let text = VALID_CONFIG
         .replacen("node = 1\nlisten", "groups = 3\nnode = 1\nlisten", 1)
         .replacen("[[peer]]", two, 1);
     let mut config = read("spread", &text).expect("it is good");
@@ -241,9 +241,9 @@ fn leaders_of_many_groups_are_spread_unless_the_file_prefers_some() {
 
 #[test]
 fn host_names_are_taken_for_peers_and_to_listen_at() {
-    let named = GOOD.replace("127.0.0.1:4700", "localhost:4700");
-    let named = format!("monitor = \"localhost:9464\"{named}");
-    let config = read("names", &named).expect("it is good");
+    let with_host_name = VALID_CONFIG.replace("127.0.0.1:4700", "localhost:4700");
+    let with_host_name = format!("monitor = \"localhost:9464\"{with_host_name}");
+    let config = read("names", &with_host_name).expect("it is good");
     assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
     assert_eq!(config.monitor, Some(([127, 0, 0, 1], 9464).into()));
     let announced = config.announced().map(|host| host.to_string());
@@ -254,8 +254,8 @@ fn host_names_are_taken_for_peers_and_to_listen_at() {
 /// unreachable.
 #[test]
 fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
-    let named = GOOD.replacen("127.0.0.1:4700", "localhost:4700", 1);
-    let listing = |other| format!("{named}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
+    let with_host_name = VALID_CONFIG.replacen("127.0.0.1:4700", "localhost:4700", 1);
+    let listing = |other| format!("{with_host_name}[[peer]]\nnode = 2\naddress = \"{other}\"\n");
     read("all here", &listing("127.0.0.1:4701")).expect("both are on this machine");
     let error = read("own name", &listing("10.0.0.2:4700")).expect_err("it is elsewhere");
     let error = error.to_string();
@@ -270,14 +270,14 @@ fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
 fn a_file_is_read_as_editors_save_it() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("saved.toml");
-    fs::write(&file, GOOD).expect("the test directory is writable");
+    fs::write(&file, VALID_CONFIG).expect("the test directory is writable");
     let expected = Config::read(&file).expect("it is good");
-    let marked = format!("\u{feff}{GOOD}");
-    let wide = marked.encode_utf16();
+    let marked = format!("\u{feff}{VALID_CONFIG}");
+    let utf16 = marked.encode_utf16();
     for bytes in [
-        format!("\u{feff}{GOOD}").into_bytes(),
-        GOOD.replace('\n', "\r\n").into_bytes(),
-        wide.flat_map(u16::to_le_bytes).collect(),
+        format!("\u{feff}{VALID_CONFIG}").into_bytes(),
+        VALID_CONFIG.replace('\n', "\r\n").into_bytes(),
+        utf16.flat_map(u16::to_le_bytes).collect(),
     ] {
         fs::write(&file, bytes).expect("the test directory is writable");
         assert_eq!(Config::read(&file).expect("it is good"), expected);
@@ -293,9 +293,9 @@ fn keys_are_set_once_and_comments_stay() {
     let file = dir.path().join("node.toml");
     let text = "algorithm = \"raft\" # Ann’s\n# above\njoins = \"founds\" # beside\n\n[[peer]]\ndisk = \"7\"\n";
     fs::write(&file, text).expect("a file");
-    for again in [7, 12] {
+    for readmitted_at in [7, 12] {
         let values = [
-            ("joins", format!("{{ again = {again} }}")),
+            ("joins", format!("{{ again = {readmitted_at} }}")),
             ("disk", "\"5\"".to_owned()),
         ];
         set(&file, &values).expect("it is ours");
@@ -311,7 +311,7 @@ fn keys_are_set_once_and_comments_stay() {
 fn nodes_are_listed_behind_all_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
-    fs::write(&file, GOOD.trim_end()).expect("the test directory is writable");
+    fs::write(&file, VALID_CONFIG.trim_end()).expect("the test directory is writable");
     let peers = [2, 3].map(|node| Peer {
         node,
         address: format!("db{node}:4700"),
@@ -323,7 +323,7 @@ fn nodes_are_listed_behind_all_others() {
     assert_eq!(config.joins, Joins::Again(12));
     assert_eq!(config.peers[1..], peers);
 
-    let (rest, _) = GOOD.split_once("[[peer]]").expect("it has one");
+    let (rest, _) = VALID_CONFIG.split_once("[[peer]]").expect("it has one");
     let text = format!("peer = [{{ node = 1, address = \"127.0.0.1:4700\" }}]{rest}");
     fs::write(&file, &text).expect("the test directory is writable");
     Config::read(&file).expect("it is good");
@@ -336,18 +336,18 @@ fn nodes_are_listed_behind_all_others() {
 fn a_key_is_set_however_it_was_written() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
-    let again = [("joins", "{ again = 12 }".to_owned())];
+    let overrides = [("joins", "{ again = 12 }".to_owned())];
     for text in [
-        format!("joins.again = 7{GOOD}"),
-        format!("\"joins\" = \"founds\"{GOOD}"),
-        format!("\"\\u006aoins\" = \"founds\"{GOOD}"),
-        format!("joins = “founds”{GOOD}"),
-        GOOD.replacen("[identity]", "[joins]\nagain = 7\n[identity]", 1),
+        format!("joins.again = 7{VALID_CONFIG}"),
+        format!("\"joins\" = \"founds\"{VALID_CONFIG}"),
+        format!("\"\\u006aoins\" = \"founds\"{VALID_CONFIG}"),
+        format!("joins = “founds”{VALID_CONFIG}"),
+        VALID_CONFIG.replacen("[identity]", "[joins]\nagain = 7\n[identity]", 1),
     ] {
         fs::write(&file, &text).expect("the test directory is writable");
         Config::read(&file).expect(&text);
         rewrite(&file, &["joins"], &[]).expect("it can be set");
-        set(&file, &again).expect("it is ours");
+        set(&file, &overrides).expect("it is ours");
         assert_eq!(Config::read(&file).expect(&text).joins, Joins::Again(12));
     }
 }
@@ -357,7 +357,7 @@ fn a_key_is_set_however_it_was_written() {
 fn a_key_is_set_beside_values_of_several_lines() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
-    let (rest, _) = GOOD.split_once("[[peer]]").expect("it has one");
+    let (rest, _) = VALID_CONFIG.split_once("[[peer]]").expect("it has one");
     let text = format!(
         r#"peer = [
   {{
@@ -387,7 +387,7 @@ joins = {{
 /// Text copied from a web page may contain a zero-width space.
 #[test]
 fn invisible_characters_are_skipped_in_addresses_and_disks() {
-    let text = GOOD.replace(":4700\"", ":4700\u{200b}\"");
+    let text = VALID_CONFIG.replace(":4700\"", ":4700\u{200b}\"");
     let text = format!("disk = \"0a\u{200b}\"{text}");
     let config = read("invisible", &text).expect("it is good");
     assert_eq!(config.listen, ([127, 0, 0, 1], 4700).into());
@@ -398,7 +398,7 @@ fn invisible_characters_are_skipped_in_addresses_and_disks() {
 
 #[test]
 fn a_serialized_configuration_reads_back_unchanged() {
-    let mut config = read("round", GOOD).expect("it is good");
+    let mut config = read("round", VALID_CONFIG).expect("it is good");
     config.peers.clear();
     config.supervisor = Some(Supervisor {
         process: 7,
@@ -429,7 +429,7 @@ fn a_node_that_listens_everywhere_needs_no_ipv6() {
 /// The error for an unknown key lists all keys.
 #[test]
 fn the_manual_explains_every_key() {
-    let text = GOOD.replacen("data =", "date =", 1);
+    let text = VALID_CONFIG.replacen("data =", "date =", 1);
     let error = read("keys", &text).expect_err("no such key").to_string();
     let (_, keys) = error.split_once("expected one of").expect("a list");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
@@ -438,11 +438,11 @@ fn the_manual_explains_every_key() {
     let keys: Vec<_> = keys.split('`').skip(1).step_by(2).collect();
     assert!(keys.len() > 15, "{error}");
     for key in keys {
-        let is_there = [
+        let spellings = [
             format!("`{key}`"),
             format!("`[{key}]`"),
             format!("`[[{key}]]`"),
         ];
-        assert!(is_there.iter().any(|form| page.contains(form)), "{key}");
+        assert!(spellings.iter().any(|form| page.contains(form)), "{key}");
     }
 }

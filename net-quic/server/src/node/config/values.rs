@@ -126,7 +126,7 @@ impl Peer {
     /// A message if the address is not one that nodes can connect to.
     pub(super) fn host(&self) -> Result<HostAddress, String> {
         let host = self.address.parse::<HostAddress>();
-        host.map_err(|why| format!("[[peer]] of node {}: {why}", self.node))
+        host.map_err(|error| format!("[[peer]] of node {}: {error}", self.node))
     }
 }
 
@@ -142,10 +142,10 @@ pub(super) fn listen<'de, D: serde::Deserializer<'de>>(
         return Ok(everywhere(address, has_v6));
     }
     let host: HostAddress = text.parse().map_err(D::Error::custom)?;
-    let found = host.to_string().to_socket_addrs();
-    let found = found.map_err(|error| D::Error::custom(format!("`{host}`: {error}")))?;
+    let resolved = host.to_string().to_socket_addrs();
+    let resolved = resolved.map_err(|error| D::Error::custom(format!("`{host}`: {error}")))?;
     // Prefer IPv4, which most files use.
-    let first = found.min_by_key(SocketAddr::is_ipv6);
+    let first = resolved.min_by_key(SocketAddr::is_ipv6);
     first.ok_or_else(|| D::Error::custom(format!("`{host}` has no address")))
 }
 

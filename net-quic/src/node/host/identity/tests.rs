@@ -13,19 +13,19 @@ const GROUP: GroupId = GroupId(7);
 
 /// Node 3 bootstrapped the group with `DISK`, and is connected with `disk`.
 fn connected_with(disk: DiskId) -> MemberDisks {
-    let met = Arc::new(PeerDisks::default());
-    met.follow(GROUP, [(THREE, DISK)].into(), |_| None);
+    let peer_disks = Arc::new(PeerDisks::default());
+    peer_disks.follow(GROUP, [(THREE, DISK)].into(), |_| None);
     MemberDisks {
         group: GROUP,
         connected: Box::new(move |node| Some(if node == THREE { disk } else { OTHER })),
-        met,
+        met: peer_disks,
         growth: Arc::default(),
     }
 }
 
-/// Gives `replica` a log whose entry at `index` lists node 3 as `listed`.
-fn give_log(replica: &ReplicaIdentity, listed: DiskId, (index, committed): (u64, u64)) {
-    let voters = [(1, UNNAMED), (3, listed)].map(|(node, disk)| Member {
+/// Gives `replica` a log whose entry at `index` lists node 3 as `listed_disk`.
+fn give_log(replica: &ReplicaIdentity, listed_disk: DiskId, (index, committed): (u64, u64)) {
+    let voters = [(1, UNNAMED), (3, listed_disk)].map(|(node, disk)| Member {
         node: NodeId(node),
         disk,
         context: Bytes::new(),
@@ -43,18 +43,18 @@ fn give_log(replica: &ReplicaIdentity, listed: DiskId, (index, committed): (u64,
     );
 }
 
-/// Node 1, whose log lists node 3 as `listed`. Node 3 is connected with `disk`.
-fn first(listed: DiskId, disk: DiskId) -> ReplicaIdentity {
-    let own = OwnDisk::initial(OTHER);
-    let replica = ReplicaIdentity::new(NodeId(1), own, Lsn(0), connected_with(disk));
-    give_log(&replica, listed, (9, 9));
+/// Node 1, whose log lists node 3 as `listed_disk`. Node 3 is connected with `disk`.
+fn first(listed_disk: DiskId, disk: DiskId) -> ReplicaIdentity {
+    let own_disk = OwnDisk::initial(OTHER);
+    let replica = ReplicaIdentity::new(NodeId(1), own_disk, Lsn(0), connected_with(disk));
+    give_log(&replica, listed_disk, (9, 9));
     replica
 }
 
 /// A replica of node 3 that joins on `disk`, with an empty log.
 fn joining(disk: DiskId, removed: u64) -> ReplicaIdentity {
-    let own = OwnDisk::replacement(identity(disk, Lsn(removed)));
-    ReplicaIdentity::new(THREE, own, Lsn(removed), connected_with(disk))
+    let own_disk = OwnDisk::replacement(identity(disk, Lsn(removed)));
+    ReplicaIdentity::new(THREE, own_disk, Lsn(removed), connected_with(disk))
 }
 
 /// A replica of node 3 that the entry at `index` has added.
@@ -76,12 +76,13 @@ fn reaches(from: &ReplicaIdentity, to: &ReplicaIdentity) -> bool {
 #[test]
 fn a_successor_responds_to_no_lagging_node_before_it_has_caught_up() {
     let second = joining(DISK, 812);
-    let reached_by = |listed| reaches(&first(listed, DISK), &second);
+    let reached_by = |listed_disk| reaches(&first(listed_disk, DISK), &second);
     assert!(!reached_by(UNNAMED) && !reached_by(DISK));
     assert!(!reached_by(identity(DISK, Lsn(900))));
     assert!(reached_by(second.own.id()));
     give_log(&second, second.own.id(), (20, 20));
-    // It has caught up. It may lead, and be the only node from which the others can catch up.
+    // The replica has caught up. It may lead, and be the only node from which the others can catch
+    // up.
     assert!(reached_by(UNNAMED) && reached_by(DISK));
     assert!(!reached_by(identity(DISK, Lsn(900))));
     assert!(!reached_by(OTHER), "that is another disk");
@@ -115,37 +116,37 @@ fn an_empty_disk_is_accepted_once_the_group_has_readmitted_it() {
 
 #[test]
 fn a_node_that_has_missed_a_readmission_and_the_new_disk_reach_each_other() {
-    let (behind, new) = (first(DISK, EMPTY), added(EMPTY, 14, 14));
+    let (lagging, new) = (first(DISK, EMPTY), added(EMPTY, 14, 14));
     assert!(
-        !reaches(&added(EMPTY, 14, 13), &behind),
+        !reaches(&added(EMPTY, 14, 13), &lagging),
         "that entry may be lost"
     );
-    assert!(!behind.should_warn(THREE, EMPTY), "no warning was logged");
+    assert!(!lagging.should_warn(THREE, EMPTY), "no warning was logged");
     assert!(
-        !reaches(&added(EMPTY, 5, 5), &behind),
+        !reaches(&added(EMPTY, 5, 5), &lagging),
         "it is the earlier disk"
     );
-    assert!(!reaches(&behind, &new));
-    assert!(reaches(&new, &behind) && reaches(&behind, &new));
+    assert!(!reaches(&lagging, &new));
+    assert!(reaches(&new, &lagging) && reaches(&lagging, &new));
     assert!(
-        !reaches(&joining(EMPTY, 812), &behind),
+        !reaches(&joining(EMPTY, 812), &lagging),
         "another replica on that disk"
     );
 }
 
 #[test]
 fn a_disk_that_comes_back_after_its_successor_is_rejected() {
-    let (behind, old) = (first(DISK, DISK), added(DISK, 9, 9));
-    assert!(reaches(&old, &behind));
+    let (lagging, old) = (first(DISK, DISK), added(DISK, 9, 9));
+    assert!(reaches(&old, &lagging));
     let successor = Claim::new(EMPTY, Standing::Added(Index(14)));
-    assert_eq!(behind.check(THREE, &successor), Ok(()));
-    assert!(!reaches(&old, &behind));
+    assert_eq!(lagging.check(THREE, &successor), Ok(()));
+    assert!(!reaches(&old, &lagging));
 }
 
 #[test]
 fn each_disk_that_a_node_has_lost_is_warned_about_once() {
     let replica = first(UNNAMED, DISK);
-    let news = [DISK, DISK, OTHER, OTHER].map(|disk| replica.should_warn(THREE, disk));
-    assert_eq!(news, [true, false, true, false]);
+    let warnings = [DISK, DISK, OTHER, OTHER].map(|disk| replica.should_warn(THREE, disk));
+    assert_eq!(warnings, [true, false, true, false]);
     assert!(replica.should_warn(NodeId(2), OTHER));
 }

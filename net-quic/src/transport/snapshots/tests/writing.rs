@@ -18,42 +18,43 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
         Keeper(Arc::clone(&transfers)).keep(manifest(), chunks);
         transfers
     };
-    let (begun, mut begins) = mpsc::unbounded_channel();
-    let (mut writing, mut released) = (Vec::new(), Vec::new());
+    let (started_tx, mut started_rx) = mpsc::unbounded_channel();
+    let (mut writers, mut released) = (Vec::new(), Vec::new());
     for group in 1..=CONCURRENT_SNAPSHOTS_MAX {
-        let (begun, (release, waits)) = (begun.clone(), std::sync::mpsc::channel::<()>());
+        let (started_tx, (release, release_rx)) =
+            (started_tx.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
-            begun.send(()).unwrap();
-            let _ = waits.recv();
+            started_tx.send(()).unwrap();
+            let _ = release_rx.recv();
             Bytes::new()
         };
-        writing.push(keep(GroupId(group as u32), Box::new(chunk)));
+        writers.push(keep(GroupId(group as u32), Box::new(chunk)));
         released.push(release);
     }
-    for _ in &writing {
-        begins.recv().await.unwrap();
+    for _ in &writers {
+        started_rx.recv().await.unwrap();
     }
-    let (one, five) = (GroupId(1), GroupId(5));
-    let (held, dropped) = oneshot::channel::<()>();
+    let (group_1, group_5) = (GroupId(1), GroupId(5));
+    let (drop_guard, dropped) = oneshot::channel::<()>();
     let chunk = move || {
-        drop(held);
+        drop(drop_guard);
         Bytes::new()
     };
-    let mut keeps = keep(five, Box::new(chunk)).keeps.subscribe();
-    for group in [one, five] {
+    let mut snapshot_saves = keep(group_5, Box::new(chunk)).keeps.subscribe();
+    for group in [group_1, group_5] {
         endpoint.forget(group);
     }
-    let first = writing.remove(0);
+    let first = writers.remove(0);
     let written = tokio::spawn(blocking(move || first.wait_until_written()));
     released.clear();
     dropped.await.unwrap_err();
     // A backup that is waiting for this snapshot is notified of the failure.
-    keeps.changed().await.unwrap();
-    assert!(keeps.borrow().is_some());
-    assert_eq!(names(&directory(five)), [""; 0]);
+    snapshot_saves.changed().await.unwrap();
+    assert!(snapshot_saves.borrow().is_some());
+    assert_eq!(names(&directory(group_5)), [""; 0]);
     written.await.unwrap();
-    assert_eq!(names(&directory(one)), [""; 0], "it was being written");
-    for transfers in writing {
+    assert_eq!(names(&directory(group_1)), [""; 0], "it was being written");
+    for transfers in writers {
         blocking(move || transfers.wait_until_written()).await;
     }
 }
@@ -61,22 +62,23 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
 /// Makes enough groups hang in their snapshots to occupy every slot. They resume when the result is
 /// dropped.
 async fn hanging(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender<()>> {
-    let (begun, mut begins) = mpsc::unbounded_channel();
-    let mut held = Vec::new();
+    let (started_tx, mut started_rx) = mpsc::unbounded_channel();
+    let mut blocked = Vec::new();
     for group in 1..=CONCURRENT_SNAPSHOTS_MAX as u32 {
-        let (begun, (release, waits)) = (begun.clone(), std::sync::mpsc::channel::<()>());
+        let (started_tx, (release, release_rx)) =
+            (started_tx.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
-            begun.send(()).unwrap();
-            let _ = waits.recv();
+            started_tx.send(()).unwrap();
+            let _ = release_rx.recv();
             Bytes::new()
         };
         let transfers = kept_by(GroupId(group), &dir.join(group.to_string()), endpoint);
         let chunks = Chunks::new(std::iter::once_with(chunk));
         Keeper(transfers).keep(manifest(), chunks);
-        begins.recv().await.unwrap();
-        held.push(release);
+        started_rx.recv().await.unwrap();
+        blocked.push(release);
     }
-    held
+    blocked
 }
 
 /// Regression test: the logs of all groups grew until the disk was full.
@@ -87,9 +89,9 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
     let dir = dir.path();
     for have_ended in [true, false] {
         let endpoint = endpoint(&authority, 1, Limits::default());
-        let _held = hanging(&endpoint, dir).await;
+        let _blocked = hanging(&endpoint, dir).await;
         let other = kept_by(GroupId(9), &dir.join("other"), &endpoint);
-        let mut keeps = other.keeps.subscribe();
+        let mut snapshot_saves = other.keeps.subscribe();
         let chunks = Chunks::new(std::iter::once(Bytes::from_static(b"state")));
         Keeper(Arc::clone(&other)).keep(manifest(), chunks);
         if have_ended {
@@ -98,8 +100,8 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
             tokio::time::pause();
             tokio::time::advance(keeper::COPIED_WITHIN).await;
         }
-        keeps.changed().await.unwrap();
-        assert_eq!(*keeps.borrow(), None);
+        snapshot_saves.changed().await.unwrap();
+        assert_eq!(*snapshot_saves.borrow(), None);
         assert_eq!(other.status().kept, 1);
         std::fs::remove_dir_all(dir.join("other")).unwrap();
     }
@@ -110,12 +112,12 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
 async fn a_state_that_is_copied_before_its_first_chunk_comes_does_not_hang() {
     // The sessions come before the state.
     let count = AtomicU64::new(1);
-    let mut hangs = std::pin::pin!(keeper::hangs(&count));
-    let copying = keeper::COPIED_WITHIN - Duration::from_secs(1);
-    assert!(timeout(copying, &mut hangs).await.is_err());
+    let mut hang_detector = std::pin::pin!(keeper::hangs(&count));
+    let copy_time = keeper::COPIED_WITHIN - Duration::from_secs(1);
+    assert!(timeout(copy_time, &mut hang_detector).await.is_err());
     // The application hangs after its first chunk.
     count.store(2, Relaxed);
-    assert!(hangs.await < copying);
+    assert!(hang_detector.await < copy_time);
 }
 
 /// No blocking thread may be available, and the state machine would be blamed for the delay.
@@ -134,35 +136,36 @@ async fn a_late_writer_does_not_take_the_file_of_the_next_start_for_its_own() {
     let endpoint = endpoint(&authority, 1, Limits::default());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let (begun, mut begins) = mpsc::unbounded_channel();
+    let (started_tx, mut started_rx) = mpsc::unbounded_channel();
     let mut starts = Vec::new();
     for _ in 0..2 {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
         let transfers = endpoint.transfers(GroupId(0), store, SnapshotReports::default());
-        let (begun, (release, waits)) = (begun.clone(), std::sync::mpsc::channel::<()>());
+        let (started_tx, (release, release_rx)) =
+            (started_tx.clone(), std::sync::mpsc::channel::<()>());
         let chunk = move || {
-            begun.send(()).unwrap();
-            let _ = waits.recv();
+            started_tx.send(()).unwrap();
+            let _ = release_rx.recv();
             Bytes::from_static(b"state")
         };
         let chunks = Chunks::new(std::iter::once_with(chunk));
         Keeper(Arc::clone(&transfers)).keep(manifest(), chunks);
-        begins.recv().await.unwrap();
+        started_rx.recv().await.unwrap();
         starts.push((transfers, release));
     }
-    let whole = || {
+    let complete_files = || {
         let mut names = names(dir);
         names.retain(|name| name.ends_with(".snapshot"));
         names.len()
     };
-    for (has, (transfers, release)) in starts.into_iter().enumerate() {
-        if has == 0 {
+    for (index, (transfers, release)) in starts.into_iter().enumerate() {
+        if index == 0 {
             transfers.stop_writing();
         }
         drop(release);
-        let ended = Arc::clone(&transfers);
-        blocking(move || ended.wait_until_written()).await;
-        assert_eq!(whole(), has);
+        let stopped = Arc::clone(&transfers);
+        blocking(move || stopped.wait_until_written()).await;
+        assert_eq!(complete_files(), index);
     }
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     assert_eq!((store.manifests().len(), store.damage().len()), (1, 0));
@@ -180,7 +183,8 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let transfers = kept_in(dir, &endpoint);
-        let (keeper, mut keeps) = (Keeper(Arc::clone(&transfers)), transfers.keeps.subscribe());
+        let (keeper, mut snapshot_saves) =
+            (Keeper(Arc::clone(&transfers)), transfers.keeps.subscribe());
         for number in 1..=3 {
             let (id, index) = (SnapshotId(number.into()), Index(number));
             let chunks = Chunks::new(std::iter::empty());
@@ -192,15 +196,15 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
                 },
                 chunks,
             );
-            keeps.changed().await.unwrap();
+            snapshot_saves.changed().await.unwrap();
         }
-        let left_by = async |number| {
+        let files_after_checkpoint = async |number| {
             keeper.rests_on(SnapshotId(number));
             tokio::task::spawn_blocking(|| ()).await.unwrap();
             names(dir).len()
         };
-        assert_eq!(left_by(2).await, 2);
+        assert_eq!(files_after_checkpoint(2).await, 2);
         transfers.stop_writing();
-        assert_eq!(left_by(3).await, 2);
+        assert_eq!(files_after_checkpoint(3).await, 2);
     });
 }
