@@ -90,6 +90,7 @@ pub(crate) fn part_within(snapshot_part: usize, message_bytes: usize) -> usize {
 /// One machine's configuration.
 pub struct Config<H: Hosting> {
     pub(super) node: NodeId,
+    pub(super) machines: Vec<NodeId>,
     /// The machines with replicas of the group.
     pub(super) replicas: Vec<NodeId>,
     /// The group configuration of this machine's replica, or of the first replica if this machine
@@ -135,6 +136,7 @@ impl<H: Hosting> Config<H> {
         };
         Ok(Self {
             node,
+            machines: members.iter().collect(),
             replicas,
             group: H::Group::never_busy(H::Group::config(&options.group, &group, replica)?),
             own: H::Outer::config(&outer, &everybody, node)?,
@@ -173,6 +175,7 @@ impl<H: Hosting> Clone for Config<H> {
     fn clone(&self) -> Self {
         Self {
             node: self.node,
+            machines: self.machines.clone(),
             replicas: self.replicas.clone(),
             group: self.group.clone(),
             own: self.own.clone(),

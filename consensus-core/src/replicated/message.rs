@@ -2,8 +2,8 @@
 //! it belongs to.
 
 use crate::{
-    Boot, Class, DecodeError, Decoder, Field, Wire,
-    contract::replicated_log::{Manifest, SnapshotId},
+    Boot, Class, DecodeError, Decoder, Epoch, Field, Index, Wire,
+    contract::replicated_log::{Manifest, Membership, SnapshotId},
 };
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
@@ -25,7 +25,8 @@ pub enum Message<G, O> {
         message: O,
     },
     /// Part of a snapshot of the hosted node's disk, from the leader to a replica that is far
-    /// behind.
+    /// behind. If the manifest's index is zero, `part` is instead an envelope with which machines
+    /// relay messages around a broken link.
     Snapshot {
         /// The snapshot's manifest, including the last entry of the group's log that it covers.
         manifest: Box<Manifest>,
@@ -61,6 +62,40 @@ pub enum Record<G, O> {
 }
 
 impl<G, O> Message<G, O> {
+    /// Whether this is a message of the outer protocol.
+    pub(super) const fn is_outer(&self) -> bool {
+        matches!(
+            self,
+            Self::Own(_) | Self::ToHosted(_) | Self::FromHosted { .. }
+        )
+    }
+
+    /// Wraps a [relay](super::relay) envelope. This enum cannot gain a variant, and releases without
+    /// relaying ignore a part of a snapshot that covers no entry.
+    pub(super) fn from_envelope(envelope: Bytes) -> Self {
+        let manifest = Box::new(Manifest {
+            id: SnapshotId(0),
+            index: Index::ZERO,
+            epoch: Epoch::ZERO,
+            members: Membership::default(),
+            coming: Vec::new(),
+            size: 0,
+        });
+        Self::Snapshot {
+            manifest,
+            at: 0,
+            part: envelope,
+        }
+    }
+
+    /// The inverse of [`Self::from_envelope`].
+    pub(super) fn envelope(&self) -> Option<&Bytes> {
+        match self {
+            Self::Snapshot { manifest, part, .. } if manifest.index == Index::ZERO => Some(part),
+            _ => None,
+        }
+    }
+
     /// Whether both messages belong to the group, and `within_group` holds for them. See
     /// [`Algorithm::supersedes`](crate::Algorithm::supersedes).
     pub(crate) fn supersedes(&self, delayed: &Self, within_group: fn(&G, &G) -> bool) -> bool {
@@ -83,6 +118,7 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
             Self::Own(message) | Self::ToHosted(message) | Self::FromHosted { message, .. } => {
                 message.class()
             }
+            Self::Snapshot { .. } if self.envelope().is_some() => Class::Log,
             Self::Snapshot { .. } | Self::SnapshotWanted { .. } => Class::Bulk,
         }
     }
@@ -103,6 +139,7 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
             Self::Own(message) | Self::ToHosted(message) | Self::FromHosted { message, .. } => {
                 message.kind()
             }
+            Self::Snapshot { .. } if self.envelope().is_some() => "Relay",
             Self::Snapshot { .. } => "Snapshot",
             Self::SnapshotWanted { .. } => "SnapshotWanted",
         }

@@ -34,6 +34,8 @@
 //! The group only has to provide the guarantees of [`contract::replicated_log`]. An incarnation's
 //! number is the count of starts in the log, so the hosted node never reuses an identifier.
 //!
+//! Two machines that cannot reach each other relay the outer protocol's messages through a third.
+//!
 //! # Limits
 //!
 //! - A record of about eight times [`Options::snapshot_part`] or more is split into several
@@ -67,6 +69,7 @@ mod node;
 mod part;
 mod pieces;
 mod proposals;
+mod relay;
 mod run;
 mod snapshot;
 

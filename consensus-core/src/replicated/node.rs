@@ -6,6 +6,7 @@ use super::{
     Config, HOSTED, Hosting, Message, Record,
     host::Host,
     inner::{Inner, Names},
+    relay::Router,
 };
 use crate::{Boot, Early, Effects, Index, Input, Lsn, NodeId, Protocol, RecoverError, Time};
 use alloc::vec::Vec;
@@ -37,6 +38,7 @@ pub struct Replicated<H: Hosting> {
     heard_hosted: Time,
     /// The incarnation that this machine hosted at the end of the last batch.
     hosts: Option<Boot>,
+    router: Router,
 }
 
 impl<H: Hosting> fmt::Debug for Replicated<H> {
@@ -119,6 +121,7 @@ impl<H: Hosting> Protocol for Replicated<H> {
                 false => None,
             },
             own: Inner::new(Outer::<H>::recover(config.own.clone(), boot, own)?, last),
+            router: Router::new(config.node, &config.machines),
             config,
             heard: (Boot(0), None),
             heard_hosted: Time::ZERO,
@@ -167,7 +170,7 @@ impl<H: Hosting> Protocol for Replicated<H> {
         let mut released = self.own.released;
         if let Some(host) = &mut self.host {
             host.flush(now, &Self::HOST, effects);
-            Self::spread_host(host, effects);
+            Self::spread_host(now, host, &mut self.router, effects);
             released = released.min(host.released);
         }
         if released > Lsn::ZERO {
@@ -250,12 +253,19 @@ impl<H: Hosting> Replicated<H> {
     ) {
         if let Some(host) = &mut self.host {
             host.handle(now, input, &Self::HOST, effects);
-            Self::spread_host(host, effects);
+            Self::spread_host(now, host, &mut self.router, effects);
         }
     }
 
-    fn spread_host(host: &mut Inner<Host<Group<H>, Outer<H>>>, effects: &mut Effects<Self>) {
-        host.post(effects, |to, message, send| send(to, message));
+    fn spread_host(
+        now: Time,
+        host: &mut Inner<Host<Group<H>, Outer<H>>>,
+        router: &mut Router,
+        effects: &mut Effects<Self>,
+    ) {
+        host.post(effects, |to, message, send| {
+            router.send(now, to, message, send)
+        });
         host.tell(effects, |(_, event)| event);
     }
 
@@ -271,14 +281,14 @@ impl<H: Hosting> Replicated<H> {
         let host = self.hosted_by().1;
         let leader = self.replica().and_then(|host| host.leader);
         let silent = now.since(self.heard_hosted) > SILENCE;
-        let replicas = &self.config.replicas;
+        let (replicas, router) = (&self.config.replicas, &mut self.router);
         self.own.post(effects, |to, message, send| {
             if to != HOSTED {
-                return send(to, Message::Own(message));
+                return router.send(now, to, Message::Own(message), send);
             }
             let hosts = |node: &NodeId| silent || Some(*node) == host || Some(*node) == leader;
             for node in replicas.iter().copied().filter(hosts) {
-                send(node, Message::ToHosted(message.clone()));
+                router.send(now, node, Message::ToHosted(message.clone()), send);
             }
         });
         self.own.tell(effects, |event| event);
@@ -291,6 +301,11 @@ impl<H: Hosting> Replicated<H> {
         message: MessageOf<H>,
         effects: &mut Effects<Self>,
     ) {
+        // Forwarded messages and responses to probes depend on no local record.
+        let send = &mut |to, message| effects.send_early(to, message, Early::Authority(Lsn::ZERO));
+        let Some((from, message)) = self.router.receive(from, message, send) else {
+            return;
+        };
         match message {
             Message::Own(message) => self.own(now, Input::Receive { from, message }, effects),
             Message::FromHosted { run, message } => {

@@ -198,30 +198,49 @@ struct Story {
 
 impl Story {
     fn begin() -> Self {
+        let mut story = Self::with_replicas(3);
+        story.begin_transaction([ONE, OTHER]);
+        story
+    }
+
+    fn with_replicas(replicas: usize) -> Self {
         let laboratory = Laboratory {
             nodes: 5,
             options: Options::<ReplicatedCoordinator<Raft>> {
-                replicas: Some(3),
+                replicas: Some(replicas),
                 ..Options::default()
             },
             settle: Duration::from_secs(2),
             ..Laboratory::default()
         };
         let world = laboratory.world::<Replicated>().expect("it starts");
-        let coordinator = world.protocol(NodeId(3)).and_then(Replicated::leader);
-        let mut story = Self {
+        let coordinator = world.protocol(NodeId(5)).and_then(Replicated::leader);
+        Self {
             world,
             coordinator: coordinator.expect("one is elected"),
             in_doubt: BTreeSet::new(),
             outcomes: BTreeMap::new(),
-        };
-        let work = work("rent").map(|(node, work)| (node, Bytes::from(work)));
+        }
+    }
+
+    fn begin_transaction(&mut self, participants: [NodeId; 2]) {
+        let work = participants.map(|node| (node, Bytes::from("rent")));
         let begin = Request::Begin {
             token: Token(1),
             work: Vec::from(work),
         };
-        story.request(story.coordinator, begin);
-        story
+        self.request(self.coordinator, begin);
+    }
+
+    /// Runs a transaction for `duration`, and returns whether both participants have committed it.
+    fn commits_within(&mut self, participants: [NodeId; 2], duration: Duration) -> bool {
+        self.outcomes.clear();
+        self.begin_transaction(participants);
+        let end = self.world.now() + duration;
+        while self.world.next().is_some_and(|next| next <= end) {
+            self.step();
+        }
+        self.outcomes.values().eq(&[Outcome::Commit; 2])
     }
 
     fn place(node: NodeId) -> usize {
@@ -282,6 +301,35 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
         seen.extend(story.outcomes.into_values());
     }
     assert_eq!(seen, BTreeSet::from([Outcome::Commit, Outcome::Abort]));
+}
+
+#[test]
+fn transactions_commit_with_any_one_link_cut() {
+    let (detection, relayed) = (Duration::from_secs(2), Duration::from_millis(300));
+    let nodes = || (1..=5).map(NodeId);
+    for replicas in [1, 3, 5] {
+        let mut story = Story::with_replicas(replicas);
+        let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
+        for (from, to) in links.filter(|(from, to)| from != to) {
+            for cuts in [&[(from, to)][..], &[(from, to), (to, from)]] {
+                let case = format!("{replicas} replicas, cuts {cuts:?}");
+                for (from, to) in cuts {
+                    story.world.cut(*from, *to);
+                }
+                // This transaction may time out before both sides have found a relay.
+                story.commits_within([from, to], detection);
+                assert!(story.commits_within([from, to], relayed), "{case}");
+                for (from, to) in cuts {
+                    story.world.mend(*from, *to);
+                }
+                let envelopes = [(); 5].map(|()| {
+                    assert!(story.commits_within([from, to], 2 * relayed), "{case}");
+                    story.world.sent_of("Relay")
+                });
+                assert_eq!(envelopes[3], envelopes[4], "still relaying: {case}");
+            }
+        }
+    }
 }
 
 /// Its successor does not know of the calls that wait here.

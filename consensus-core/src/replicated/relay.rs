@@ -1,0 +1,181 @@
+//! Relays the outer protocol's messages around a broken link.
+//!
+//! The group keeps its leader while a majority reaches it, even if the leader cannot reach a
+//! machine that every transaction needs. A machine whose messages get no response therefore probes
+//! the peer, directly and through each other machine. While only a relayed probe succeeds, a copy
+//! of each message takes that path. A peer that is down costs only the probes.
+//!
+//! Relaying can only duplicate and reorder messages, which every protocol tolerates.
+
+use super::Message;
+use crate::{NodeId, Time, Wire, codec, kv::encode, sorted::SortedMap};
+use bytes::Bytes;
+use core::time::Duration;
+
+/// Messages that are closer together than this count as one attempt to reach a peer.
+const ATTEMPT_GAP: Duration = Duration::from_millis(90);
+/// Probing starts with this attempt. Fewer prove little, because some messages need no response.
+const ATTEMPTS_BEFORE_PROBING: u8 = 4;
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A message between the machines `from` and `to`, which a third machine may forward.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Envelope {
+    Probe {
+        from: NodeId,
+        to: NodeId,
+    },
+    /// Returns along the path of the probe.
+    ProbeResponse {
+        from: NodeId,
+        to: NodeId,
+    },
+    /// An encoded [`Message`] of the outer protocol.
+    Payload {
+        from: NodeId,
+        to: NodeId,
+        message: Bytes,
+    },
+}
+
+codec! {
+    Envelope version 1 {
+        1 since 1 Log => Probe { from, to },
+        2 since 1 Log => ProbeResponse { from, to },
+        3 since 1 Log => Payload { from, to, message },
+    }
+}
+
+impl Envelope {
+    fn to_message<G, O>(&self) -> Message<G, O> {
+        Message::from_envelope(encode(self))
+    }
+}
+
+/// The state of the link to one peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Link {
+    /// Attempts since the peer's last message.
+    attempts: u8,
+    attempted_at: Time,
+    next_probe: Time,
+    /// Whether the latest probe has no response yet.
+    is_probing: bool,
+    /// Whether the peer has used a relay since the latest probe.
+    is_peer_relaying: bool,
+    relay: Option<NodeId>,
+}
+
+impl Link {
+    /// Counts an outgoing message, and returns whether to send probes with it.
+    fn count_attempt(&mut self, now: Time) -> bool {
+        if now.since(self.attempted_at) >= ATTEMPT_GAP {
+            (self.attempts, self.attempted_at) = (self.attempts.saturating_add(1), now);
+        }
+        // While a relay is in use, probes detect both its failure and the link's recovery.
+        let is_suspect = self.attempts >= ATTEMPTS_BEFORE_PROBING
+            || self.relay.is_some()
+            || self.is_peer_relaying;
+        let is_due = is_suspect && now >= self.next_probe;
+        if is_due {
+            (self.is_probing, self.next_probe) = (true, now + PROBE_INTERVAL);
+            self.is_peer_relaying = false;
+        }
+        is_due
+    }
+}
+
+/// Chooses the paths from one machine to its peers.
+#[derive(Clone, Debug)]
+pub(super) struct Router {
+    node: NodeId,
+    links: SortedMap<NodeId, Link>,
+}
+
+impl Router {
+    pub(super) fn new(node: NodeId, machines: &[NodeId]) -> Self {
+        let peers = machines.iter().filter(|machine| **machine != node);
+        let links = peers.map(|peer| (*peer, Link::default())).collect();
+        Self { node, links }
+    }
+
+    /// Sends `message` directly, along with any probes and relayed copy that the link needs.
+    pub(super) fn send<G: Wire, O: Wire>(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        message: Message<G, O>,
+        send: &mut dyn FnMut(NodeId, Message<G, O>),
+    ) {
+        let from = self.node;
+        if message.is_outer()
+            && let Some(link) = self.links.get_mut(&to)
+        {
+            let relay = link.relay;
+            // A deferrable message, such as an acknowledgement, expects no response.
+            if !message.can_wait() && link.count_attempt(now) {
+                for peer in self.links.keys() {
+                    send(*peer, Envelope::Probe { from, to }.to_message());
+                }
+            }
+            if let Some(relay) = relay {
+                let message = encode(&message);
+                send(relay, Envelope::Payload { from, to, message }.to_message());
+            }
+        }
+        send(to, message);
+    }
+
+    /// Handles a message from the machine `sender`. Returns the message to deliver here, if any,
+    /// with its origin.
+    pub(super) fn receive<G: Wire, O: Wire>(
+        &mut self,
+        sender: NodeId,
+        message: Message<G, O>,
+        send: &mut dyn FnMut(NodeId, Message<G, O>),
+    ) -> Option<(NodeId, Message<G, O>)> {
+        let Some(envelope) = message.envelope() else {
+            // The group's messages may still arrive over a link that is cut in one direction.
+            if message.is_outer()
+                && let Some(link) = self.links.get_mut(&sender)
+            {
+                link.attempts = 0;
+            }
+            return Some((sender, message));
+        };
+        let envelope = Envelope::decode(envelope.clone()).ok()?;
+        let (Envelope::Probe { from, to }
+        | Envelope::ProbeResponse { from, to }
+        | Envelope::Payload { from, to, .. }) = envelope;
+        let relay = (sender != from).then_some(sender);
+        if to != self.node {
+            // Forward only once, so that no envelope can circulate.
+            if relay.is_none() && self.links.contains_key(&to) {
+                send(to, message);
+            }
+            return None;
+        }
+        let link = self.links.get_mut(&from)?;
+        match envelope {
+            Envelope::Probe { .. } => {
+                let response = Envelope::ProbeResponse { from: to, to: from };
+                send(sender, response.to_message());
+                None
+            }
+            Envelope::ProbeResponse { .. } => {
+                // The fastest relay wins, but the direct link overrides it however slow it is.
+                if link.is_probing || relay.is_none() {
+                    (link.relay, link.is_probing, link.attempts) = (relay, false, 0);
+                }
+                None
+            }
+            Envelope::Payload { message, .. } => {
+                // This side may still hear the peer, and so never suspect the link by itself. It
+                // does not adopt the relay unprobed, or each side would keep the other relaying.
+                link.is_peer_relaying = true;
+                let message = Message::decode(message).ok().filter(Message::is_outer)?;
+                Some((from, message))
+            }
+        }
+    }
+}
