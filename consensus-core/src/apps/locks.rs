@@ -24,7 +24,7 @@ pub enum LockPolicy {
     ///
     /// In the paper it waits for an older holder, and a prepared holder is aborted through its
     /// coordinator. A participant cannot retract its vote here, and waiting in both directions of
-    /// age deadlocks across nodes. Shards still wait for an older holder, so use wait-die there.
+    /// age deadlocks across nodes.
     WoundWait,
 }
 
@@ -61,8 +61,6 @@ pub struct Locks {
     waiting: BTreeSet<Age>,
     /// Whether a rejected transaction has freed locks, which must now be offered to the waiters.
     freed: bool,
-    /// Whether wound-wait waits for older holders: see [`replicated`](Self::replicated).
-    waits_for_older: bool,
 }
 
 impl Locks {
@@ -72,15 +70,6 @@ impl Locks {
         Self {
             policy,
             ..Self::default()
-        }
-    }
-
-    /// An empty table that is part of a replicated state. Every release must reach the same
-    /// verdicts from the same log, so wound-wait keeps the rule of release 0.1.1.
-    pub(crate) fn replicated(policy: LockPolicy) -> Self {
-        Self {
-            waits_for_older: true,
-            ..Self::new(policy)
         }
     }
 
@@ -225,12 +214,11 @@ impl Locks {
         match self.policy {
             LockPolicy::WoundWait if age < other && self.waiting.contains(&other) => {
                 // The holder's other locks are free now.
-                self.freed |= !self.waits_for_older;
+                self.freed = true;
                 self.drop_claim(holder);
                 verdicts.push(Verdict::Wounded(holder));
                 true
             }
-            LockPolicy::WoundWait if self.waits_for_older => false,
             // Only older transactions wait for younger ones, so no cycle can form on any nodes.
             LockPolicy::WaitDie | LockPolicy::WoundWait if age < other => false,
             LockPolicy::NoWait | LockPolicy::WaitDie | LockPolicy::WoundWait => {
@@ -345,14 +333,6 @@ mod tests {
                 assert_eq!(nodes.map(|node| node.waiting() + node.held()), [0, 0], "{policy:?}");
             }
         }
-    }
-
-    #[test]
-    fn a_replicated_table_keeps_the_released_verdicts() {
-        let (mut locks, mut verdicts) = (Locks::replicated(LockPolicy::WoundWait), vec![]);
-        locks.acquire(t(1), 1, vec![5], &mut verdicts);
-        locks.acquire(t(2), 2, vec![5], &mut verdicts);
-        assert_eq!(verdicts, [Verdict::Granted(t(1))]);
     }
 
     /// TP-29: opposite orders do not deadlock at one node, under any policy.

@@ -202,7 +202,8 @@ impl Store {
             items: BTreeMap::new(),
             calls: BTreeMap::new(),
             in_flight: BTreeMap::new(),
-            locks: Locks::replicated(limits.policy),
+            // Only the leader runs the policy. The log holds the resulting locks and writes.
+            locks: Locks::new(limits.policy),
             applied: BTreeSet::new(),
             covered: BTreeSet::new(),
             checkpoint_every: limits.checkpoint_every,

@@ -8,6 +8,7 @@ use super::{
 use bytes::Bytes;
 use consensus_core::{
     Algorithm as _, ClientId, NodeId,
+    service::locks::LockPolicy,
     sharded::store::{Operation, Outcome, Step, refusal, shard_of},
 };
 use std::time::Duration;
@@ -331,5 +332,30 @@ mod planted {
     #[test]
     fn a_shard_that_is_only_read_and_unlocks_early_is_found() {
         assert_eq!(write_skew(&with(PlantedBug::ReadersUnlockEarly)), 2);
+    }
+}
+
+/// Each transaction is prepared on its own shard before it reaches the other's.
+#[test]
+fn transactions_in_opposite_orders_commit_under_every_lock_policy() {
+    for policy in [
+        LockPolicy::NoWait,
+        LockPolicy::WaitDie,
+        LockPolicy::WoundWait,
+    ] {
+        let mut options = ShardOptions::default();
+        options.store.policy = policy;
+        let (mut cluster, [first, second, _]) = led_apart(&options);
+        let [one, other, _] = keys();
+        let forward = cluster.call(first, 1, &add(&[(&one, 1), (&other, 1)]));
+        cluster.client = ClientId(2);
+        let backward = cluster.call(second, 1, &add(&[(&other, 1), (&one, 1)]));
+        for call in [forward, backward] {
+            let (_, outcome) = cluster.answer(call);
+            assert!(
+                matches!(outcome, Outcome::Committed { .. }),
+                "{policy:?}: {outcome:?}"
+            );
+        }
     }
 }

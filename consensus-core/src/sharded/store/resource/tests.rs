@@ -201,3 +201,31 @@ fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them()
         "{checkpoints:?}"
     );
 }
+
+/// So a log replays identically under every policy, including those of earlier releases.
+#[test]
+fn replay_does_not_consult_the_lock_policy() {
+    use crate::apps::locks::LockPolicy::{NoWait, WaitDie, WoundWait};
+    let keys = [Bytes::from("key")];
+    let put = |sequence: u64| {
+        let (key, value) = (keys[0].clone(), sequence.to_string().into());
+        prepare_steps(
+            &mut empty(1),
+            sequence,
+            alloc::vec![Step::Put { key, value }],
+        )
+    };
+    for policy in [NoWait, WaitDie, WoundWait] {
+        let mut store = Store::new(&Limits {
+            policy,
+            ..Limits::default()
+        });
+        let mut votes = Votes::new();
+        store.commit(transaction(1), put(1), &mut votes);
+        store.commit(transaction(2), put(2), &mut votes);
+        store.recovered(transaction(3), put(3));
+        let (items, is_locked) = store.read(&keys);
+        assert_eq!(items[0].value, Some("2".into()));
+        assert!(is_locked && votes.is_empty());
+    }
+}
