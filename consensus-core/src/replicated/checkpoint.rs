@@ -9,12 +9,15 @@
 //! single-command records. They keep the parts of only one record, however, so another split record
 //! *interrupts* the checkpoint, which is then written like any other record.
 
-use super::part::Long;
+use super::{part::Long, rope::Rope};
 use crate::{Boot, Lsn, Wire as _, log::Commands};
 use bytes::Bytes;
 
 /// Maximum bytes per part. Other records queue behind a part on the network and on the disks.
 const PART_BYTES_MAX: usize = 128 << 10;
+/// Under load, a checkpoint gets this many bytes per byte of other records. Until it is complete,
+/// every replica holds those records in addition to the previous checkpoint and its commits.
+const WEIGHT: usize = 3;
 
 /// A checkpoint whose state is being proposed.
 #[derive(Clone, Debug)]
@@ -27,7 +30,7 @@ pub(super) struct PendingCheckpoint {
     part_bytes: usize,
     /// The bytes of `slices` that are proposed.
     pub(super) proposed: usize,
-    /// How many more bytes the other records have had than the checkpoint since it began.
+    /// The bytes by which the checkpoint is behind its share of the proposals.
     lag: usize,
     pub(super) is_interrupted: bool,
 }
@@ -50,14 +53,19 @@ impl PendingCheckpoint {
     }
 
     /// Whether to propose a part now. One part is always in flight, and under load the checkpoint
-    /// gets as many bytes as the other records, so that it ends before the next one is due.
+    /// gets its [share](WEIGHT), so that it ends before the next one is due.
     pub(super) fn is_due(&self, has_part_in_flight: bool) -> bool {
         !self.is_finished() && (!has_part_in_flight || self.lag >= self.part_bytes)
     }
 
+    /// The start of the record's encoding.
+    pub(super) fn encoding(&self) -> Rope {
+        self.slices.iter().cloned().collect()
+    }
+
     /// Counts a proposal of other records.
     pub(super) const fn overtaken_by(&mut self, bytes: usize) {
-        self.lag += bytes;
+        self.lag += WEIGHT * bytes;
     }
 
     /// Encodes the next part. `previous` is the last record that was proposed.

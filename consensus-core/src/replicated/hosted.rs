@@ -8,6 +8,7 @@ use super::{
     host::{Host, LogAlgorithm},
     part::{Writing, unsplit_bytes_max},
     proposals::Proposals,
+    rope::{Rope, SHARED_BYTES_MIN},
 };
 use crate::{
     Algorithm, Boot, Early, Effects, Epoch, Gate, Index, Input, Lsn, NodeId, Outlet, Protocol,
@@ -51,6 +52,9 @@ pub(super) struct Hosted<P: Protocol> {
     gate: Gate,
     /// Lazy records waiting to be proposed with the next forced one.
     unproposed: Vec<(Lsn, P::Record)>,
+    /// The long records that are queued but not committed. They share the hosted node's payloads,
+    /// so the local replica keeps these encodings instead of a second copy.
+    originals: VecDeque<(Lsn, Rope)>,
     /// The last record queued for proposal, or recovered from the log.
     previous: Lsn,
     pub(super) proposals: Proposals,
@@ -117,6 +121,7 @@ impl<P: Algorithm> Hosted<P> {
             effects: Effects::new(last),
             gate: Gate::new(last),
             unproposed: Vec::new(),
+            originals: VecDeque::new(),
             previous: last,
             proposals: Proposals::default(),
             checkpoint_began: Lsn::ZERO,
@@ -173,10 +178,16 @@ impl<P: Algorithm> Hosted<P> {
 
     /// The encoded size of the records written in the current batch.
     pub(super) fn written(&self) -> usize {
-        let mut bytes = Vec::new();
         let records = self.effects.records.iter();
-        records.for_each(|record| record.encode(&mut bytes));
-        bytes.len()
+        records.map(|record| Rope::encode(record).len()).sum()
+    }
+
+    /// Takes the encoding of the record that has just been committed, if it is long.
+    pub(super) fn take_original(&mut self, lsn: Lsn) -> Option<Rope> {
+        self.originals
+            .front()
+            .filter(|(oldest, _)| *oldest == lsn)?;
+        self.originals.pop_front().map(|(_, original)| original)
     }
 
     /// Timers set since they were last taken.
@@ -268,7 +279,8 @@ impl<P: Algorithm> Hosted<P> {
             let tail = core::mem::take(&mut self.checkpoint_tail);
             let pending = self.proposals.checkpoint.take();
             if let Some(pending) = pending.filter(|pending| !pending.is_interrupted) {
-                let (lsn, _) = self.unproposed.remove(0);
+                let (lsn, record) = self.unproposed.remove(0);
+                self.originals.push_back((lsn, Rope::encode(&record)));
                 self.queue(lsn, pending.proposed, tail);
             }
         }
@@ -283,6 +295,9 @@ impl<P: Algorithm> Hosted<P> {
         let encode = |(lsn, record): (Lsn, P::Record)| {
             let start = encoded.len();
             record.encode(&mut encoded);
+            if encoded.len() - start >= SHARED_BYTES_MIN {
+                self.originals.push_back((lsn, Rope::encode(&record)));
+            }
             (lsn, start..encoded.len())
         };
         let records: Vec<_> = self.unproposed.drain(..count).map(encode).collect();

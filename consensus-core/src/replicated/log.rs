@@ -4,8 +4,9 @@ use super::{
     command::Command,
     part::{Begun, Long},
     proposals::Reached,
+    rope::{Rope, SHARED_BYTES_MIN},
 };
-use crate::{Boot, DecodeError, Decoder, Field, Lsn, NodeId, Wire, wire::put_payload};
+use crate::{Boot, DecodeError, Decoder, Field, Lsn, NodeId, Wire, wire::Splices};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 use core::marker::PhantomData;
@@ -30,6 +31,43 @@ pub(super) enum Applied {
     Nothing,
 }
 
+/// The encoding of a record.
+#[derive(Clone, Eq, Debug)]
+enum Encoding {
+    Contiguous(Bytes),
+    Sliced(Rope),
+}
+
+impl Encoding {
+    fn len(&self) -> usize {
+        match self {
+            Self::Contiguous(bytes) => bytes.len(),
+            Self::Sliced(rope) => rope.len(),
+        }
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        match self {
+            Self::Contiguous(bytes) => bytes.clone(),
+            Self::Sliced(rope) => rope.to_bytes(),
+        }
+    }
+}
+
+impl PartialEq for Encoding {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_bytes() == other.to_bytes()
+    }
+}
+
+/// Appends `rope` in the encoding of a [`Bytes`] field.
+fn put_rope(rope: &Rope, out: &mut Vec<u8>, splices: &mut Splices) {
+    (rope.len() as u64).put(out);
+    for slice in rope.slices() {
+        splices.add(out, slice.clone());
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Log<R> {
     /// The latest incarnation, or zero before the first.
@@ -39,7 +77,7 @@ pub(super) struct Log<R> {
     pub(super) last: Lsn,
     /// The records that have not been released. They are valid encodings of `R`, and share the
     /// buffers of the group's entries: decoded, they would take several times the memory.
-    records: VecDeque<(Lsn, Bytes)>,
+    records: VecDeque<(Lsn, Encoding)>,
     /// The total size of `records`.
     bytes: usize,
     begun: Begun,
@@ -109,14 +147,42 @@ impl<R: Wire> Log<R> {
     pub(super) fn records_after(&self, lsn: Lsn) -> impl Iterator<Item = (Lsn, R)> + '_ {
         let first = self.records.partition_point(|(held, _)| *held <= lsn);
         self.records.range(first..).map(|(lsn, bytes)| {
-            let record = R::decode(bytes.clone());
+            let record = R::decode(bytes.to_bytes());
             (*lsn, record.expect("only valid records are kept"))
         })
     }
 
-    /// Encodes the whole log.
-    pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(self.bytes());
+    /// Makes every record contiguous, so that a node that recovers from them shares their memory.
+    pub(super) fn join_records(&mut self) {
+        for (_, record) in &mut self.records {
+            *record = Encoding::Contiguous(record.to_bytes());
+        }
+    }
+
+    /// Detaches the newest record from the buffer of its entry. `original` is the same encoding in
+    /// memory that the hosted node keeps anyway. Without it, the record is copied.
+    pub(super) fn detach_last(&mut self, original: Option<Rope>) {
+        if let Some((_, record)) = self.records.back_mut() {
+            let copy = || Encoding::Contiguous(Bytes::copy_from_slice(&record.to_bytes()));
+            let detached = original.map_or_else(copy, Encoding::Sliced);
+            assert_eq!(
+                detached.len(),
+                record.len(),
+                "the host wrote another record"
+            );
+            debug_assert!(detached == *record, "the host wrote another record");
+            *record = detached;
+        }
+    }
+
+    /// The same for the newest part of an incomplete record.
+    pub(super) fn detach_last_part(&mut self, original: &Rope) {
+        self.begun.0.share_last(original);
+    }
+
+    /// Encodes the whole log, without copying its long records.
+    pub(super) fn encode(&self) -> Rope {
+        let (mut out, mut splices) = (Vec::new(), Splices::with_bytes_min(SHARED_BYTES_MIN));
         self.run.put(&mut out);
         self.holder.is_some().put(&mut out);
         if let Some((node, boot, attempt)) = self.holder {
@@ -128,12 +194,15 @@ impl<R: Wire> Log<R> {
         (self.records.len() as u64).put(&mut out);
         for (lsn, record) in &self.records {
             lsn.put(&mut out);
-            record.put(&mut out);
+            match record {
+                Encoding::Contiguous(bytes) => bytes.put_spliced(&mut out, &mut splices),
+                Encoding::Sliced(rope) => put_rope(rope, &mut out, &mut splices),
+            }
         }
         if !self.begun.0.is_empty() {
-            put_payload(&self.begun.0, &mut out);
+            put_rope(&self.begun.0, &mut out, &mut splices);
         }
-        out.into()
+        Rope::spliced(out, splices)
     }
 
     /// Decodes what [`Self::encode`] returned.
@@ -162,7 +231,10 @@ impl<R: Wire> Log<R> {
             holder,
             last,
             bytes: records.iter().map(|(_, record)| record.len()).sum(),
-            records: records.into(),
+            records: records
+                .into_iter()
+                .map(|(lsn, record)| (lsn, Encoding::Contiguous(record)))
+                .collect(),
             begun,
             record: PhantomData,
         };
@@ -189,7 +261,9 @@ impl<R: Wire> Log<R> {
                 previous,
                 lsn,
                 record,
-            }) if run == self.run && previous == self.last => self.write(lsn, record),
+            }) if run == self.run && previous == self.last && R::decode(record.clone()).is_ok() => {
+                self.write(lsn, Encoding::Contiguous(record))
+            }
             Ok(Command::Release { run, before }) if run == self.run => {
                 let old = self.records.partition_point(|(lsn, _)| *lsn < before);
                 let mut applied = Applied::Nothing;
@@ -209,8 +283,9 @@ impl<R: Wire> Log<R> {
                     is_last,
                     bytes,
                 }) if run == self.run && previous == self.last => {
-                    match self.begun.take(at, is_last, &bytes) {
-                        Some(record) => self.write(lsn, record),
+                    match self.begun.take(at, is_last, bytes) {
+                        // Not validated, which would take a copy: only a host writes parts.
+                        Some(record) => self.write(lsn, Encoding::Sliced(record)),
                         None => Applied::Nothing,
                     }
                 }
@@ -219,10 +294,7 @@ impl<R: Wire> Log<R> {
         }
     }
 
-    fn write(&mut self, lsn: Lsn, record: Bytes) -> Applied {
-        if R::decode(record.clone()).is_err() {
-            return Applied::Nothing;
-        }
+    fn write(&mut self, lsn: Lsn, record: Encoding) -> Applied {
         self.last = lsn;
         self.bytes += record.len();
         self.records.push_back((lsn, record));
@@ -289,10 +361,10 @@ mod tests {
         assert_eq!(log.apply(part(1, 0..5)), Applied::Nothing);
         assert_eq!(log.count(), 0);
         // A replica that receives a snapshot between two parts can complete the record.
-        let mut log = Log::<Fact>::decode(log.encode()).expect("it was just encoded");
+        let mut log = Log::<Fact>::decode(log.encode().to_bytes()).expect("it was just encoded");
         assert_eq!(log.apply(part(1, 5..99)), Applied::Wrote(Lsn(1)));
         assert!(log.records_after(Lsn::ZERO).eq([(Lsn(1), fact())]));
-        assert_eq!(Log::decode(log.encode()).as_ref(), Ok(&log));
+        assert_eq!(Log::decode(log.encode().to_bytes()).as_ref(), Ok(&log));
     }
 
     #[test]

@@ -70,6 +70,7 @@ mod part;
 mod pieces;
 mod proposals;
 mod relay;
+mod rope;
 mod run;
 mod snapshot;
 

@@ -1,9 +1,8 @@
 //! Splits records that are too large for one command. The transport's message size limit bounds the
 //! size of a log entry.
 
-use super::{command::Command, proposals::Reached};
+use super::{command::Command, proposals::Reached, rope::Rope};
 use crate::{Boot, Lsn, Wire as _, codec, log::Commands};
-use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// An additional command type. Older hosts know only [`Command`](super::command::Command).
@@ -107,26 +106,27 @@ impl Writing {
 
 /// The parts received so far of an incomplete record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Begun(pub(super) Vec<u8>);
+pub(super) struct Begun(pub(super) Rope);
 
 impl Begun {
     /// Adds a part, and returns the record once it is complete. Ignores a part that is out of
     /// sequence.
-    pub(super) fn take(&mut self, at: u64, is_last: bool, bytes: &[u8]) -> Option<Bytes> {
+    pub(super) fn take(&mut self, at: u64, is_last: bool, bytes: Bytes) -> Option<Rope> {
         if at == 0 {
-            self.0.clear();
+            self.0 = Rope::default();
         }
         if at != self.0.len() as u64 {
             return None;
         }
-        self.0.extend_from_slice(bytes);
-        is_last.then(|| core::mem::take(&mut self.0).into())
+        self.0.push(bytes);
+        is_last.then(|| core::mem::take(&mut self.0))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::vec::Vec;
 
     /// The commands for a record of `length` bytes, with the default `snapshot_part`.
     fn commands(length: usize) -> Vec<Bytes> {

@@ -8,6 +8,7 @@
 use super::{
     Record,
     host::{Host, LogAlgorithm},
+    rope::Rope,
     snapshot::Snapshot,
 };
 use crate::{
@@ -35,7 +36,7 @@ pub(super) enum Then {
 #[derive(Clone, Debug)]
 pub(super) struct Unwritten {
     manifest: Box<Manifest>,
-    state: Bytes,
+    state: Rope,
     then: Then,
     /// Bytes written so far. `records` holds the first and last LSN of those pieces.
     bytes: usize,
@@ -43,7 +44,7 @@ pub(super) struct Unwritten {
 }
 
 impl Unwritten {
-    pub(super) const fn new(manifest: Box<Manifest>, state: Bytes, then: Then) -> Self {
+    pub(super) const fn new(manifest: Box<Manifest>, state: Rope, then: Then) -> Self {
         Self {
             manifest,
             state,
@@ -181,7 +182,7 @@ impl Found {
         self.snapshots.retain(|kept| kept.manifest.id != id);
         self.snapshots.push(Snapshot {
             manifest,
-            state,
+            state: state.into(),
             at,
         });
     }

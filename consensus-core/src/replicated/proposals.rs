@@ -201,7 +201,7 @@ mod tests {
         };
         assert_eq!(drain(&mut proposals, 0), Some(4), "one part when idle");
         proposals.push(writing(1, 5_000));
-        assert_eq!(drain(&mut proposals, 1), Some(5_004));
+        assert_eq!(drain(&mut proposals, 1), Some(15_004));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::{
     host::{Host, LogAlgorithm},
     hosted::{Ask, Hosted},
     log::{Applied, Holder},
+    rope::SHARED_BYTES_MIN,
 };
 use crate::{
     Algorithm, Boot, Effects, Epoch, Index, Input, Lsn, NodeId, Protocol, Time, Token, Wire,
@@ -196,10 +197,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let mut released = None;
         if run.kind() == EntryKind::Command {
             for command in run.shared_payloads() {
+                let before = self.log.reached();
                 match self.log.apply(command) {
                     Applied::Began(holder) => self.began(now, holder, run.epoch(), effects),
                     Applied::Released(lsn) => released = Some(lsn),
-                    Applied::Wrote(_) | Applied::Nothing => {}
+                    Applied::Wrote(lsn) => self.detach_record(lsn, run),
+                    Applied::Nothing if self.log.reached() != before => self.detach_part(),
+                    Applied::Nothing => {}
                 }
             }
         }
@@ -212,7 +216,27 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.compact_if_due(effects);
     }
 
-    /// An estimate of how long a new host is busy with recovery. A checkpoint takes less.
+    /// On the host, keeps the record that `run` has just committed only once in memory.
+    fn detach_record(&mut self, lsn: Lsn, run: &Run) {
+        if let Role::Hosting(hosted) = &mut self.role {
+            let original = hosted.take_original(lsn);
+            // A short record would keep the long ones of its run alive.
+            if original.is_some() || run.payload_bytes() >= SHARED_BYTES_MIN {
+                self.log.detach_last(original);
+            }
+        }
+    }
+
+    /// The same for a part of a checkpoint.
+    fn detach_part(&mut self) {
+        if let Role::Hosting(hosted) = &self.role
+            && let Some(checkpoint) = &hosted.proposals.checkpoint
+        {
+            self.log.detach_last_part(&checkpoint.encoding());
+        }
+    }
+
+    /// An estimate of how long a new host is busy with recovery.
     pub(crate) fn recovery_time(&self) -> Duration {
         let records = RECOVERY_NANOS_PER_RECORD * self.log.count() as u64;
         Duration::from_nanos(records + RECOVERY_NANOS_PER_BYTE * self.log.bytes() as u64)
@@ -236,6 +260,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             }
             return;
         }
+        self.log.join_records();
         let records = self.log.records_after(Lsn::ZERO);
         match P::recover(self.config.hosted.clone(), run, records) {
             Ok(protocol) => {

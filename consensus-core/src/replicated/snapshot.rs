@@ -14,6 +14,7 @@ use super::{
     host::{Host, LogAlgorithm},
     log::Log,
     pieces::{Then, Unwritten},
+    rope::Rope,
 };
 use crate::{
     Algorithm, Effects, Epoch, Index, Lsn, NodeId,
@@ -40,7 +41,7 @@ const LEAST: usize = 4 << 10;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Snapshot {
     pub(super) manifest: Box<Manifest>,
-    pub(super) state: Bytes,
+    pub(super) state: Rope,
     /// Its record on the machine's disk.
     pub(super) at: Lsn,
 }
@@ -102,7 +103,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         &mut self,
         index: Index,
         epoch: Epoch,
-        state: Bytes,
+        state: Rope,
         effects: &mut Effects<Self>,
     ) {
         let Some((_, members)) = self.members.clone() else {
@@ -275,7 +276,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             && let Some(Incoming { manifest, state }) = self.incoming.take()
         {
             let then = Then::Received(from);
-            self.keep(Unwritten::new(manifest, state.into(), then), effects);
+            self.keep(
+                Unwritten::new(manifest, Bytes::from(state).into(), then),
+                effects,
+            );
         } else if took || at == 0 {
             // Respond to a duplicate part only once, or all later parts would be duplicated too. A
             // restarted transfer resumes after the bytes that have already arrived.
@@ -285,7 +289,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Replaces this replica's copy of the hosted node's records with a snapshot.
     pub(super) fn restore(&mut self, manifest: &Manifest, effects: &mut Effects<Self>) {
-        let kept = self.kept(manifest.id).map(|kept| kept.state.clone());
+        let kept = self.kept(manifest.id).map(|kept| kept.state.to_bytes());
         let Some(Ok(log)) = kept.map(Log::decode) else {
             panic!(
                 "the log depends on snapshot {:?}, whose record must precede it",

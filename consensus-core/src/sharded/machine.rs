@@ -288,8 +288,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     }
 
     /// Scales default timeouts so that they outlast the recovery of the largest shard. A machine
-    /// sends no heartbeats for any shard while it recovers one or encodes its checkpoint. With
-    /// shorter timeouts, every new leader would be deposed before it could serve.
+    /// sends no heartbeats for any shard while it recovers one. With shorter timeouts, every new
+    /// leader would be deposed before it could serve.
     fn update_stretch(&mut self) {
         let hosts = self.shards.values();
         let pause = hosts.map(|host| host.protocol.recovery_time()).max();

@@ -77,8 +77,8 @@
 //! - A shard's data lives in its leader's memory, and the next leader rebuilds it from the log.
 //!   Every replica keeps the last checkpoint and the commits since in memory: up to 2.5 times the
 //!   shard's data, and the next checkpoint while it arrives.
-//! - Rebuilding a shard or encoding its checkpoint blocks the machine for a time that grows with the
-//!   shard. Default election timeouts grow accordingly; configured ones must allow for it.
+//! - Rebuilding a shard blocks the machine for a time that grows with the shard. Default election
+//!   timeouts grow accordingly; configured ones must allow for it.
 //! - There are at most 64 shards. Their number and the machines' IDs are fixed at bootstrap.
 //! - Deleted keys keep their version, and so use a little memory.
 //! - Each shard remembers the last transaction of the 100,000 clients that it served most recently

@@ -381,7 +381,7 @@ impl Field for Bytes {
     }
     #[inline]
     fn put_spliced(&self, out: &mut Vec<u8>, splices: &mut Splices) {
-        if self.len() < SPLICED_BYTES_MIN {
+        if self.len() < splices.bytes_min() {
             return self.put(out);
         }
         put_varint(self.len() as u64, out);
@@ -411,6 +411,13 @@ impl<T: Field> Field for Option<T> {
         self.is_some().put(out);
         if let Some(value) = self {
             value.put(out);
+        }
+    }
+    #[inline]
+    fn put_spliced(&self, out: &mut Vec<u8>, splices: &mut Splices) {
+        self.is_some().put(out);
+        if let Some(value) = self {
+            value.put_spliced(out, splices);
         }
     }
     #[inline]

@@ -13,9 +13,25 @@ pub struct Splices {
     /// In the order of their offsets.
     payloads: Vec<(usize, Bytes)>,
     bytes: usize,
+    /// Overrides `SPLICED_BYTES_MIN`.
+    bytes_min: Option<usize>,
 }
 
 impl Splices {
+    /// Shares payloads from `bytes_min` on, for an encoding that stays in memory.
+    pub(crate) fn with_bytes_min(bytes_min: usize) -> Self {
+        Self {
+            bytes_min: Some(bytes_min),
+            ..Self::default()
+        }
+    }
+
+    /// The size of the shortest payload that is not copied.
+    #[inline]
+    pub(crate) fn bytes_min(&self) -> usize {
+        self.bytes_min.unwrap_or(SPLICED_BYTES_MIN)
+    }
+
     /// Adds a payload that follows the current content of `out`.
     pub(crate) fn add(&mut self, out: &[u8], payload: Bytes) {
         self.bytes += payload.len();

@@ -21,6 +21,11 @@ use crate::{
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use calls::{Calls, caller};
+use core::time::Duration;
+
+/// A checkpoint is encoded in steps of this size, each of which takes about a millisecond.
+const CHECKPOINT_STEP_BYTES: usize = 1 << 20;
+const CHECKPOINT_STEP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The sender and the ID of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +87,9 @@ pub(super) struct Hosted {
     calls: SortedMap<(NodeId, u64), Calls>,
     tokens: u64,
     retakes: bool,
+    now: Time,
+    /// When to continue the checkpoint that is being encoded, if there is one.
+    pub(super) next_step: Option<Time>,
 }
 
 impl Hosted {
@@ -110,6 +118,8 @@ impl Hosted {
             calls: SortedMap::new(),
             tokens: 0,
             retakes: true,
+            now: Time::ZERO,
+            next_step: None,
         };
         // The reply follows all recovery events, and so marks the end of recovery.
         new.prove(requests);
@@ -162,6 +172,7 @@ impl Hosted {
     /// Advances the store's clock. Call this before each request and each event.
     pub(super) fn pass(&mut self, now: Time, requests: &mut Vec<Request>) {
         let mut votes = Votes::new();
+        self.now = now;
         self.store.pass(now, &mut votes);
         self.vote(votes, requests);
     }
@@ -392,10 +403,18 @@ impl Hosted {
         self.store.checkpoint_effect()
     }
 
-    /// Logs a checkpoint now, unless the store is still being recovered.
-    pub(super) fn checkpoint(&mut self, requests: &mut Vec<Request>) {
+    /// Begins or continues a checkpoint, unless the store is still being recovered.
+    pub(super) fn checkpoint(&mut self, now: Time, requests: &mut Vec<Request>) {
         if self.waiting.is_none() {
-            let state = self.store.take_checkpoint();
+            self.next_step = Some(now + CHECKPOINT_STEP_INTERVAL);
+            self.encode_checkpoint(CHECKPOINT_STEP_BYTES, requests);
+        }
+    }
+
+    /// A complete checkpoint is logged at once: it covers exactly the commits reported as done.
+    fn encode_checkpoint(&mut self, bytes: usize, requests: &mut Vec<Request>) {
+        if let Some(state) = self.store.encode_checkpoint(bytes) {
+            self.next_step = None;
             self.request(atomic_commit::Request::Checkpoint { state }, requests);
         }
     }
@@ -404,8 +423,10 @@ impl Hosted {
     fn done(&mut self, transaction: Transaction, votes: Votes, requests: &mut Vec<Request>) {
         let kept = Kept::Log;
         self.request(atomic_commit::Request::Done { transaction, kept }, requests);
-        if let Some(state) = self.store.checkpoint() {
-            self.request(atomic_commit::Request::Checkpoint { state }, requests);
+        if self.next_step.is_some() {
+            self.encode_checkpoint(0, requests);
+        } else if self.store.is_checkpoint_due(self.shard.0, self.shards) {
+            self.checkpoint(self.now, requests);
         }
         self.vote(votes, requests);
     }
@@ -529,7 +550,11 @@ impl Hosted {
             }
             return;
         }
-        for (requester, ask) in self.waiting.take().into_iter().flatten() {
+        let Some(waiting) = self.waiting.take() else {
+            return;
+        };
+        self.store.postpone_checkpoint();
+        for (requester, ask) in waiting {
             self.coordinate(requester, ask, requests);
         }
     }

@@ -1,5 +1,7 @@
 //! The keys of one shard: a participant's resource, in memory and rebuilt from the shard's log.
 
+mod checkpoint;
+
 use super::{ITEM_BYTES, Item, Limits, Step, cut::Cuts, hash, refusal};
 use crate::{
     ClientId, DecodeError, Decoder, Field, Sequence, Time,
@@ -9,7 +11,6 @@ use crate::{
         refusal::LOCKED,
     },
     contract::atomic_commit::{Transaction, Vote},
-    log::growth,
     wire::kept,
 };
 use alloc::{
@@ -144,6 +145,9 @@ pub struct Store {
     /// The bytes of log that commits have taken since the last checkpoint, and its size.
     fresh: usize,
     covers: usize,
+    /// No checkpoint is due before `fresh` reaches this.
+    fresh_min: usize,
+    encoder: Option<checkpoint::Encoder>,
     /// The approximate size of `items` in a checkpoint.
     item_bytes: usize,
     /// The clients of `calls` in recording order, for eviction. Transaction IDs would give the
@@ -210,6 +214,8 @@ impl Store {
             value_bytes_max: limits.read_bytes_max.saturating_sub(ITEM_BYTES),
             fresh: 0,
             covers: 0,
+            fresh_min: 0,
+            encoder: None,
             item_bytes: 0,
             recorded: BTreeMap::new(),
             seen: VecDeque::new(),
@@ -454,31 +460,6 @@ impl Store {
         self.settle(verdicts, votes);
         self.cut_when_drained(votes);
     }
-
-    /// The size of a checkpoint that is taken now, and the bytes by which it shortens the log.
-    pub(super) fn checkpoint_effect(&self) -> (usize, usize) {
-        let size = self.item_bytes + CALL_BYTES * self.calls.len();
-        (size, (self.covers + self.fresh).saturating_sub(size))
-    }
-
-    /// Encodes a checkpoint, whether or not one is due.
-    pub(super) fn take_checkpoint(&mut self) -> Bytes {
-        let (size, _) = self.checkpoint_effect();
-        if !self.applied.is_empty() {
-            self.covered = core::mem::take(&mut self.applied);
-        }
-        let mut out = Vec::with_capacity(size);
-        (self.items.len() as u64).put(&mut out);
-        for (key, item) in &self.items {
-            key.put(&mut out);
-            item.put(&mut out);
-        }
-        let calls = self.recorded.values();
-        let calls = calls.filter_map(|client| Some((*client, self.last_call(*client)?.clone())));
-        calls.collect::<Vec<_>>().put(&mut out);
-        (self.fresh, self.covers) = (0, out.len());
-        out.into()
-    }
 }
 
 /// The vote after a lock conflict. A retry may succeed.
@@ -525,6 +506,12 @@ impl Resource for Store {
     }
 
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes) {
+        // A slice keeps its whole buffer in memory. So a value is shared with the log only if it
+        // makes up most of redo data that was encoded here, and thus has a buffer of its own.
+        let shared_bytes_min = match self.in_flight.contains_key(&transaction) {
+            true => redo.len() - redo.len() / 8,
+            false => usize::MAX,
+        };
         if let Ok(redo) = decode::<Redo>(redo)
             && !self.covered.contains(&transaction)
             && self.applied.insert(transaction)
@@ -533,9 +520,14 @@ impl Resource for Store {
             self.fresh += COMMIT_BYTES;
             for (key, value) in redo.writes {
                 self.fresh += key.len() + value.as_ref().map_or(0, Bytes::len);
-                // Copy the value: a slice would keep its whole record in memory.
-                let value = value.as_deref().map(Bytes::copy_from_slice);
+                let value = value.map(|value| match value.len() >= shared_bytes_min {
+                    true => value,
+                    false => Bytes::copy_from_slice(&value),
+                });
                 let item = Item { version, value };
+                if let Some(encoder) = &mut self.encoder {
+                    encoder.on_write(&key, &item);
+                }
                 let known = self.items.get_mut(&key);
                 self.cuts.overwrite(&key, known.as_deref());
                 self.item_bytes += stored_bytes(&key, &item);
@@ -562,24 +554,19 @@ impl Resource for Store {
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
-        let is_due = self.applied.len() >= self.checkpoint_every || self.fresh >= CHECKPOINT_BYTES;
-        // A checkpoint frees only the log that later commits have made obsolete. While commits add
-        // keys, it would be about as large as the log that it replaces.
-        let (size, obsolete) = self.checkpoint_effect();
-        if !is_due || obsolete < growth::by_default(size) {
-            return None;
-        }
-        Some(self.take_checkpoint())
+        self.is_checkpoint_due(1, 1)
+            .then(|| self.encode_checkpoint(usize::MAX))?
     }
 
     fn restore(&mut self, state: Bytes) {
         type State = (Vec<(Bytes, Item)>, Vec<(ClientId, (Sequence, CallResult))>);
-        (self.fresh, self.covers) = (0, state.len());
+        (self.fresh, self.covers, self.encoder) = (0, state.len(), None);
         if let Ok((items, calls)) = decode::<State>(state) {
             let items = items.into_iter().map(|(key, mut item)| {
                 item.value = item.value.as_deref().map(Bytes::copy_from_slice);
                 (Bytes::copy_from_slice(&key), item)
             });
+            // Of equal keys, this keeps the last.
             self.items = items.collect();
             let sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
             self.item_bytes = sizes.sum();

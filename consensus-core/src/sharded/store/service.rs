@@ -29,7 +29,7 @@ pub struct Limits {
     pub policy: LockPolicy,
     /// Number of commits after which a shard writes a checkpoint of its whole state to its log. At
     /// least 1. Default: 4,096. From a state of 1 MiB on, a checkpoint also waits until it makes
-    /// 1.5 times its size of log obsolete.
+    /// 1.5 times its size of log obsolete. The shards' first such checkpoints are staggered.
     pub checkpoint_every: usize,
     /// How long a machine retries a client's call. Default: 10 s, enough for many elections. A
     /// [cut](super::Operation::Cut) holds a shard for at most half of this time.
@@ -211,9 +211,9 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     }
 
     /// The shards share one log, which is deleted only from its start, so all of them checkpoint.
-    fn shorten_log(&mut self, _: Time, out: &mut Outbox<P>) {
+    fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
         for hosted in self.hosted.values_mut() {
-            hosted.checkpoint(&mut out.requests);
+            hosted.checkpoint(now, &mut out.requests);
         }
     }
 
@@ -231,10 +231,16 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     fn next_wake(&self) -> Option<Time> {
         let changing = self.manager.as_ref().and_then(Manager::next);
-        self.gateway.next().into_iter().chain(changing).min()
+        let steps = self.hosted.values().filter_map(|hosted| hosted.next_step);
+        steps.chain(self.gateway.next()).chain(changing).min()
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
+        for hosted in self.hosted.values_mut() {
+            if hosted.next_step.is_some_and(|due| due <= now) {
+                hosted.checkpoint(now, &mut out.requests);
+            }
+        }
         self.gateway.wake(now, &mut split(out));
         if let Some(manager) = &mut self.manager {
             manager.wake(now, &mut self.gateway, &mut split(out));

@@ -151,7 +151,7 @@ impl Load {
 #[test]
 fn the_state_is_written_once_per_checkpoint() {
     assert_written_once(Load::new(1), 4.5);
-    // A checkpoint is overtaken by as many bytes as it has.
+    // A checkpoint is overtaken by other records.
     assert_written_once(Load::with_background_checkpoints(), 5.5);
 }
 
@@ -221,7 +221,7 @@ fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
     load.assert_values();
 }
 
-/// A machine is silent while it recovers a shard or encodes its checkpoint. If that caused an
+/// A machine is silent while it recovers a shard. If that caused an
 /// election, the next leader would be silent for just as long.
 #[test]
 fn the_leader_of_a_large_shard_may_pause_for_longer() {

@@ -229,3 +229,55 @@ fn replay_does_not_consult_the_lock_policy() {
         assert!(is_locked && votes.is_empty());
     }
 }
+
+fn put(store: &mut Store, sequence: u64, key: u64, bytes: usize) {
+    let key = Bytes::copy_from_slice(&key.to_be_bytes());
+    let value = alloc::vec![sequence as u8; bytes].into();
+    let redo = prepare_steps(store, sequence, alloc::vec![Step::Put { key, value }]);
+    store.commit(transaction(sequence), redo, &mut Votes::new());
+}
+
+#[test]
+fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
+    let mut store = empty(1);
+    (1..=1_000).for_each(|sequence| put(&mut store, sequence, 2 * sequence, 1_000));
+    let mut steps = 0;
+    let state = loop {
+        if let Some(state) = store.encode_checkpoint(0) {
+            break state;
+        }
+        steps += 1;
+        // Old and new keys on both sides of the cursor, and one key repeatedly.
+        put(&mut store, 1_000 + 2 * steps, steps * 617 % 2_100, 10);
+        put(&mut store, 1_001 + 2 * steps, 2, 10);
+    };
+    assert!((50..200).contains(&steps), "{steps} steps");
+    let mut restored = empty(1);
+    restored.restore(state);
+    assert!(restored.items == store.items);
+    assert_eq!(restored.checkpoint_effect().0, store.checkpoint_effect().0);
+}
+
+#[test]
+fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
+    let mut store = empty(1);
+    let mut sequences = 1..;
+    let mut write = |store: &mut Store, count| {
+        for sequence in sequences.by_ref().take(count) {
+            put(store, sequence, sequence % 100, 16 << 10);
+        }
+        [1, 2, 3].map(|shard| store.is_checkpoint_due(shard, 3))
+    };
+    assert_eq!(write(&mut store, 160), [true, false, false]);
+    assert_eq!(write(&mut store, 50), [true, true, false]);
+    assert_eq!(write(&mut store, 50), [true; 3]);
+    store.postpone_checkpoint();
+    assert_eq!(write(&mut store, 5), [false; 3]);
+    assert_eq!(write(&mut store, 5), [true; 3]);
+    assert!(store.checkpoint().is_some());
+    assert_eq!(
+        write(&mut store, 140),
+        [false; 3],
+        "only the first is early"
+    );
+}

@@ -1,0 +1,142 @@
+//! A byte string that consists of shared slices.
+//!
+//! Checkpoints and snapshots are as large as a shard. Copying one into a single buffer would double
+//! its memory, and block the machine for as long as the copy takes.
+
+use crate::{Wire, wire::Splices};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::Range;
+
+/// Sharing a shorter slice would take about as much memory as copying it.
+pub(super) const SHARED_BYTES_MIN: usize = 512;
+
+#[derive(Clone, Eq, Debug, Default)]
+pub(super) struct Rope {
+    /// Each non-empty slice, with the offset of its end.
+    slices: Vec<(usize, Bytes)>,
+}
+
+impl Rope {
+    /// Encodes `value` without copying its long payloads.
+    pub(super) fn encode(value: &impl Wire) -> Self {
+        let (mut buffer, mut splices) = (Vec::new(), Splices::with_bytes_min(SHARED_BYTES_MIN));
+        value.encode_spliced(&mut buffer, &mut splices);
+        Self::spliced(buffer, splices)
+    }
+
+    /// The content of `buffer`, with the payloads of `splices` at their offsets.
+    pub(super) fn spliced(buffer: Vec<u8>, splices: Splices) -> Self {
+        let (buffer, payloads) = (Bytes::from(buffer), splices.into_payloads());
+        let slices = Vec::with_capacity(2 * payloads.len() + 1);
+        let (mut rope, mut start) = (Self { slices }, 0);
+        for (offset, payload) in payloads {
+            rope.push(buffer.slice(start..offset));
+            rope.push(payload);
+            start = offset;
+        }
+        rope.push(buffer.slice(start..));
+        rope
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slices.last().map_or(0, |(end, _)| *end)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.slices.is_empty()
+    }
+
+    pub(super) fn push(&mut self, slice: Bytes) {
+        if !slice.is_empty() {
+            self.slices.push((self.len() + slice.len(), slice));
+        }
+    }
+
+    pub(super) fn slices(&self) -> impl Iterator<Item = &Bytes> {
+        self.slices.iter().map(|(_, slice)| slice)
+    }
+
+    /// Replaces the last slice with the same range of `original`, if their bytes are equal.
+    pub(super) fn share_last(&mut self, original: &Self) {
+        if let Some((end, last)) = self.slices.last_mut()
+            && *end <= original.len()
+        {
+            let shared = original.slice(*end - last.len()..*end);
+            if shared == *last {
+                *last = shared;
+            }
+        }
+    }
+
+    /// The bytes of `range`. They are copied only if they span several slices.
+    pub(super) fn slice(&self, range: Range<usize>) -> Bytes {
+        assert!(range.end <= self.len(), "{range:?} exceeds the rope");
+        let first = self.slices.partition_point(|(end, _)| *end <= range.start);
+        let mut joined = Vec::new();
+        for (end, slice) in &self.slices[first..] {
+            let start = end - slice.len();
+            let within = range.start.saturating_sub(start)..range.end.min(*end) - start;
+            if within.len() == range.len() {
+                return slice.slice(within);
+            }
+            joined.reserve_exact(range.len() - joined.len());
+            joined.extend_from_slice(&slice[within]);
+            if *end >= range.end {
+                break;
+            }
+        }
+        joined.into()
+    }
+
+    pub(super) fn to_bytes(&self) -> Bytes {
+        self.slice(0..self.len())
+    }
+}
+
+impl FromIterator<Bytes> for Rope {
+    fn from_iter<I: IntoIterator<Item = Bytes>>(slices: I) -> Self {
+        let mut rope = Self::default();
+        slices.into_iter().for_each(|slice| rope.push(slice));
+        rope
+    }
+}
+
+impl From<Bytes> for Rope {
+    fn from(bytes: Bytes) -> Self {
+        Self::from_iter([bytes])
+    }
+}
+
+impl PartialEq for Rope {
+    fn eq(&self, other: &Self) -> bool {
+        self.slices().flatten().eq(other.slices().flatten())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_range_equals_that_of_the_joined_bytes() {
+        let rope = Rope::from_iter(["ab", "", "c", "defg"].map(Bytes::from));
+        for end in 0..=7 {
+            for start in 0..=end {
+                assert_eq!(rope.slice(start..end), b"abcdefg"[start..end]);
+            }
+        }
+    }
+
+    #[test]
+    fn only_equal_bytes_are_shared() {
+        let original = Rope::from(Bytes::from("abcd"));
+        for (last, is_shared) in [("cd", true), ("cx", false), ("cde", false)] {
+            let copy = Bytes::copy_from_slice(last.as_bytes());
+            let mut rope = Rope::from_iter(["ab".into(), copy.clone()]);
+            rope.share_last(&original);
+            assert_eq!(rope.slice(2..rope.len()), last);
+            assert_eq!(copy.is_unique(), is_shared);
+        }
+    }
+}
