@@ -6,16 +6,13 @@ use crate::{
     config::{backoff, first},
     garbage::At,
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec,
-    vec::Vec,
-};
+use alloc::{vec, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Early, Effects, IgnoredInEq, Lsn, NodeId, Time, Token,
     contract::atomic_commit::{AbortReason, Event, Outcome, Reason, Transaction},
     majority,
+    sorted::{NodeSet, SequenceMap, SortedMap},
 };
 
 /// Maximum number of clients that may wait for one transaction's outcome, besides the client that
@@ -28,9 +25,9 @@ pub(crate) struct Coordinator {
     /// The newest transaction of this incarnation.
     newest: Transaction,
     /// Transactions that the coordinator has not forgotten yet.
-    pub(crate) live: BTreeMap<Transaction, Live>,
+    pub(crate) live: SequenceMap<Transaction, Live>,
     /// Outcomes of finished transactions, retained only for client inquiries.
-    remembered: BTreeMap<Transaction, (Outcome, AbortReason)>,
+    remembered: SequenceMap<Transaction, (Outcome, AbortReason)>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
@@ -49,19 +46,16 @@ pub(crate) struct Live {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Phase {
     /// Waiting to learn the current incarnation of each participant.
-    Greeting { work: BTreeMap<NodeId, Bytes> },
+    Greeting { work: SortedMap<NodeId, Bytes> },
     /// Waiting for votes.
-    Collecting { yes: BTreeSet<NodeId> },
+    Collecting { yes: NodeSet },
     /// All have voted yes. `deposed` is true once an election has taken over the decision.
-    PreCommitting {
-        ready: BTreeSet<NodeId>,
-        deposed: bool,
-    },
+    PreCommitting { ready: NodeSet, deposed: bool },
     /// Decided. A commit is also logged.
     Decided {
         outcome: Outcome,
         reason: AbortReason,
-        unacknowledged: BTreeSet<NodeId>,
+        unacknowledged: NodeSet,
         /// When the transaction was decided, on this node's clock.
         since: IgnoredInEq<Time>,
     },
@@ -101,8 +95,8 @@ impl Coordinator {
                 boot,
                 sequence: 0,
             },
-            live: BTreeMap::new(),
-            remembered: BTreeMap::new(),
+            live: SequenceMap::new(),
+            remembered: SequenceMap::new(),
         }
     }
 
@@ -196,8 +190,8 @@ impl ThreePhase {
 
     /// Why a new transaction must be rejected, or `None` if it may begin.
     fn rejection_reason(&self, work: &[(NodeId, Bytes)]) -> Option<Reason> {
-        let named: BTreeSet<NodeId> = work.iter().map(|(node, _)| *node).collect();
-        let known = |node: &NodeId| self.config.members().contains(*node);
+        let named: NodeSet = work.iter().map(|(node, _)| *node).collect();
+        let known = |node| self.config.members().contains(node);
         if !self.config.coordinates() {
             Some(Reason::NotCoordinator {
                 hint: self.config.options().coordinator,
@@ -249,13 +243,14 @@ impl ThreePhase {
         };
         let work = core::mem::take(work);
         live.phase = Phase::Collecting {
-            yes: BTreeSet::new(),
+            yes: NodeSet::default(),
         };
-        for (node, work) in work {
+        let copies = core::iter::repeat_n(participants, work.len());
+        for ((node, work), participants) in work.into_iter().zip(copies) {
             let message = Message::CanCommit {
                 transaction,
                 work,
-                participants: participants.clone(),
+                participants,
                 oldest_live,
             };
             // `CanCommit` does not bind the sender, so it depends on no record.
@@ -295,7 +290,7 @@ impl ThreePhase {
             return;
         };
         live.phase = Phase::PreCommitting {
-            ready: BTreeSet::new(),
+            ready: NodeSet::default(),
             deposed: false,
         };
         live.rounds = 0;
@@ -439,8 +434,10 @@ impl ThreePhase {
             Phase::Greeting { work } => {
                 let is_known = |node: &NodeId| self.boots.contains_key(node);
                 let is_lost = |node: &NodeId| self.unreachable.contains(node);
-                let mut nodes = work.keys().copied();
-                let silent = nodes.find(|node| is_lost(node) || !is_known(node));
+                let silent = work
+                    .keys()
+                    .copied()
+                    .find(|node| is_lost(node) || !is_known(node));
                 let node = silent.unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
@@ -477,13 +474,13 @@ impl ThreePhase {
         let Some(live) = self.coordinator.live.get(&transaction) else {
             return;
         };
-        let (message, to, depends_on): (_, Vec<_>, _) = match &live.phase {
+        let (message, to, depends_on): (_, NodeSet, _) = match &live.phase {
             Phase::Greeting { .. } | Phase::Collecting { .. } => return,
             Phase::PreCommitting { ready, .. } => {
                 let silent = live
                     .participants
                     .iter()
-                    .filter(|node| !ready.contains(*node));
+                    .filter(|node| !ready.contains(node));
                 let epoch = first(transaction);
                 (
                     Message::PreCommit { transaction, epoch },
@@ -497,12 +494,12 @@ impl ThreePhase {
                 ..
             } => (
                 Message::decision(transaction, *outcome),
-                unacknowledged.iter().copied().collect(),
+                unacknowledged.clone(),
                 None,
             ),
         };
         let after = backoff(self.config.options().bound.saturating_mul(2), live.rounds);
-        for node in to {
+        for node in to.iter() {
             self.post_after(depends_on, node, message.clone(), effects);
         }
         effects.set_timer(Timer::Coordinator(transaction), after);

@@ -227,7 +227,7 @@ impl ThreePhase {
         left: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, live) in &mut self.coordinator.live {
+        for (transaction, live) in self.coordinator.live.iter_mut() {
             let Phase::Decided { unacknowledged, .. } = &live.phase else {
                 continue;
             };
@@ -237,7 +237,7 @@ impl ThreePhase {
                 }
                 live.at = At::new(effects.persist_lazily(Record::Committed {
                     transaction: *transaction,
-                    participants: unacknowledged.iter().copied().collect(),
+                    participants: unacknowledged.iter().collect(),
                 }));
             }
         }
@@ -250,7 +250,7 @@ impl ThreePhase {
         left: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, part) in &mut self.participant.parts {
+        for (transaction, part) in self.participant.parts.iter_mut() {
             if !part.at.is_before(before) {
                 continue;
             }
@@ -302,7 +302,7 @@ impl ThreePhase {
         left: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (order, effect) in &mut self.participant.redo {
+        for (order, effect) in self.participant.redo.iter_mut() {
             if !effect.at.is_before(before) {
                 continue;
             }

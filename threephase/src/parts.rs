@@ -9,6 +9,7 @@ use bytes::Bytes;
 use consensus_core::{
     Boot, IgnoredInEq, NodeId, Time, Token,
     contract::atomic_commit::{Outcome, Transaction, Unresolved},
+    sorted::{SequenceMap, SequenceSet},
 };
 
 /// The state of a participant.
@@ -16,12 +17,12 @@ use consensus_core::{
 pub(crate) struct Participant {
     /// Every transaction in which this node participates and that may be unfinished at some
     /// participant.
-    pub(crate) parts: BTreeMap<Transaction, Part>,
+    pub(crate) parts: SequenceMap<Transaction, Part>,
     /// The in-doubt subset of `parts`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
-    pub(crate) doubts: BTreeSet<Transaction>,
+    pub(crate) doubts: SequenceSet<Transaction>,
     /// Commits that no checkpoint covers, keyed by commit order.
-    pub(crate) redo: BTreeMap<u64, Effect>,
+    pub(crate) redo: SequenceMap<u64, Effect>,
     /// The number of commits so far.
     pub(crate) commits: u64,
     pub(crate) checkpoint: Option<(Bytes, At)>,
@@ -160,13 +161,13 @@ impl Participant {
     }
 
     pub(crate) fn doubts_are_consistent(&self) -> bool {
-        self.search_doubts().eq(&self.doubts)
+        self.search_doubts().eq(self.doubts.iter())
     }
 
     /// The parts in doubt.
     pub(crate) fn in_doubt(&self) -> impl Iterator<Item = (&Transaction, &Part)> + Clone {
         let doubts = self.doubts.iter();
-        doubts.filter_map(|transaction| self.parts.get_key_value(transaction))
+        doubts.filter_map(|transaction| Some((transaction, self.parts.get(transaction)?)))
     }
 
     pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {

@@ -32,7 +32,9 @@ impl ThreePhase {
                     ..Part::new(transaction, participants, State::Wait)
                 };
                 // A rewritten record may come after the outcome of its transaction.
-                self.participant.parts.entry(transaction).or_insert(part);
+                self.participant
+                    .parts
+                    .get_or_insert_with(transaction, || part);
             }
             Record::Elected { transaction, epoch } => {
                 if let Some(part) = self.participant.parts.get_mut(&transaction) {
@@ -87,7 +89,9 @@ impl ThreePhase {
                     at: At::new(lsn),
                     ..Part::new(transaction, participants, state)
                 };
-                self.participant.parts.entry(transaction).or_insert(part);
+                self.participant
+                    .parts
+                    .get_or_insert_with(transaction, || part);
             }
             Record::Effect {
                 transaction,
@@ -101,7 +105,7 @@ impl ThreePhase {
                     done: false,
                     at: At::new(lsn),
                 };
-                self.participant.redo.entry(order).or_insert(effect);
+                self.participant.redo.get_or_insert_with(order, || effect);
             }
             Record::Checkpoint { state, open } => {
                 let redo = &mut self.participant.redo;
@@ -185,7 +189,7 @@ impl ThreePhase {
     /// Repeats the aborts to the resource, which may not have applied them or may hold a heuristic
     /// commit instead. No node is told that they are finished until the resource confirms.
     fn repeat_aborts(&self, effects: &mut Effects<Self>) {
-        for (transaction, part) in &self.participant.parts {
+        for (transaction, part) in self.participant.parts.iter() {
             if part.state == (State::Aborted { done: false }) {
                 let transaction = *transaction;
                 effects.emit(Event::Abort { transaction });
@@ -200,7 +204,7 @@ impl ThreePhase {
             let state = state.clone();
             effects.emit(Event::Restore { state });
         }
-        for (order, effect) in &self.participant.redo {
+        for (order, effect) in self.participant.redo.iter() {
             let transaction = effect.transaction;
             effects.emit(Event::Commit {
                 transaction,

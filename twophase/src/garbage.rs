@@ -115,7 +115,12 @@ impl TwoPhase {
             return;
         };
         let redo = &mut participant.redo;
-        redo.retain(|order, _| covered.binary_search(&order).is_err());
+        // Both are sorted, so one pass suffices.
+        let mut covered = covered.into_iter().peekable();
+        redo.retain(|order, _| {
+            while covered.next_if(|next| *next < order).is_some() {}
+            covered.peek() != Some(&order)
+        });
         participant
             .by_hand
             .retain(|_, order| redo.contains_key(order));
@@ -171,7 +176,7 @@ impl TwoPhase {
         left: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, live) in &mut self.coordinator.live {
+        for (transaction, live) in self.coordinator.live.iter_mut() {
             if !live.at.is_before(before) {
                 continue;
             }
@@ -188,7 +193,7 @@ impl TwoPhase {
                     transaction: *transaction,
                     outcome: *outcome,
                     presumption: live.presumption,
-                    participants: unacknowledged.iter().copied().collect(),
+                    participants: unacknowledged.iter().collect(),
                 },
                 Phase::Greeting { .. } | Phase::Delegated { .. } => continue,
             };
@@ -276,7 +281,7 @@ impl TwoPhase {
             *at = At::new(effects.persist_lazily(Record::Aborted { transaction }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
-        for (transaction, part) in parts {
+        for (transaction, part) in parts.iter_mut() {
             let State::Committed {
                 one_phase: true,
                 order,

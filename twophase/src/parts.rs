@@ -9,6 +9,7 @@ use bytes::Bytes;
 use consensus_core::{
     Boot, IgnoredInEq, NodeId, Time,
     contract::atomic_commit::{Outcome, Transaction, Unresolved},
+    sorted::{SequenceMap, SequenceSet},
 };
 use core::ops::Deref;
 
@@ -16,10 +17,10 @@ use core::ops::Deref;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Participant {
     /// Every transaction in which this node participates, until its coordinator has forgotten it.
-    pub(crate) parts: BTreeMap<Transaction, Part>,
+    pub(crate) parts: SequenceMap<Transaction, Part>,
     /// The in-doubt subset of `parts`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
-    pub(crate) doubts: BTreeSet<Transaction>,
+    pub(crate) doubts: SequenceSet<Transaction>,
     /// A superset of the coordinators with a transaction that has been inquired about more than
     /// once. It only avoids a search and is not protocol state.
     pub(crate) asked_again: IgnoredInEq<BTreeSet<NodeId>>,
@@ -125,12 +126,12 @@ const COMMIT_BYTES: usize = 128;
 /// Commits keyed by commit order, with a running total of their size.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Redo {
-    effects: BTreeMap<u64, Effect>,
+    effects: SequenceMap<u64, Effect>,
     bytes: usize,
 }
 
 impl Deref for Redo {
-    type Target = BTreeMap<u64, Effect>;
+    type Target = SequenceMap<u64, Effect>;
 
     fn deref(&self) -> &Self::Target {
         &self.effects
@@ -156,7 +157,7 @@ impl Redo {
         Some(effect)
     }
 
-    pub(crate) fn retain(&mut self, keep: impl Fn(u64, &Effect) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(u64, &Effect) -> bool) {
         self.effects.retain(|order, effect| keep(*order, effect));
         self.bytes = self.effects.values().map(|effect| effect.redo.len()).sum();
     }
@@ -196,7 +197,7 @@ impl Participant {
     }
 
     pub(crate) fn doubts_are_consistent(&self) -> bool {
-        self.search_doubts().eq(&self.doubts)
+        self.search_doubts().eq(self.doubts.iter())
     }
 
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.

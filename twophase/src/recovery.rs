@@ -136,8 +136,8 @@ impl TwoPhase {
 
     fn part(&mut self, transaction: Transaction) -> &mut Part {
         let presumption = self.config.options().presumption;
-        let part = self.participant.parts.entry(transaction);
-        part.or_insert_with(|| Part {
+        let parts = &mut self.participant.parts;
+        parts.get_or_insert_with(transaction, || Part {
             presumption,
             participants: Vec::new(),
             state: State::Aborted { done: true },

@@ -4,11 +4,8 @@
 //! *prepared* as soon as it holds them all. A prepared holder has voted yes, so its locks cannot be
 //! preempted.
 
-use crate::contract::atomic_commit::Transaction;
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use crate::{contract::atomic_commit::Transaction, hashed::HashedMap, sorted::SequenceMap};
+use alloc::{collections::BTreeSet, vec::Vec};
 use core::ops::Bound;
 
 /// What a transaction does when it needs a lock that another holds.
@@ -54,8 +51,8 @@ struct Claim {
 #[derive(Clone, Debug, Default)]
 pub struct Locks {
     policy: LockPolicy,
-    holders: BTreeMap<u64, Transaction>,
-    claims: BTreeMap<Transaction, Claim>,
+    holders: HashedMap<u64, Transaction>,
+    claims: SequenceMap<Transaction, Claim>,
     /// The transactions that still lack a lock, oldest first. Freed locks are offered in this
     /// order.
     waiting: BTreeSet<Age>,
@@ -87,14 +84,29 @@ impl Locks {
         accounts.sort_unstable();
         accounts.dedup();
         let age = (age, transaction);
+        // Most transactions find all their locks free, and never enter the queue.
+        let mut take = |account: u64| {
+            *self
+                .holders
+                .get_or_insert_with(&account, || (account, transaction))
+                == transaction
+        };
+        let held = accounts
+            .iter()
+            .take_while(|account| take(**account))
+            .count();
+        let is_granted = held == accounts.len();
         self.claims.insert(
             transaction,
             Claim {
                 age,
                 wanted: accounts,
-                held: 0,
+                held,
             },
         );
+        if is_granted {
+            return verdicts.push(Verdict::Granted(transaction));
+        }
         self.waiting.insert(age);
         self.freed = false;
         self.advance(transaction, verdicts);
@@ -122,7 +134,9 @@ impl Locks {
     /// Releases all locks of a transaction and offers them to the waiters.
     pub fn release(&mut self, transaction: Transaction, verdicts: &mut Vec<Verdict>) {
         self.drop_claim(transaction);
-        self.offer(verdicts);
+        if !self.waiting.is_empty() {
+            self.offer(verdicts);
+        }
     }
 
     /// Whether a transaction holds the lock of `account`.

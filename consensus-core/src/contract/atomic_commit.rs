@@ -39,6 +39,16 @@ pub struct Transaction {
     pub sequence: u64,
 }
 
+#[doc(hidden)]
+impl crate::sorted::Sequential for Transaction {
+    #[inline]
+    fn ordinal(self) -> u128 {
+        u128::from(self.coordinator.0) << 96
+            | u128::from(self.boot.0) << 64
+            | u128::from(self.sequence)
+    }
+}
+
 /// A summary of the transactions on one node that are waiting for other nodes or for an operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]

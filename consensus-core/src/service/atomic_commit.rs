@@ -70,6 +70,8 @@ pub struct CommitService {
     waiting: Waiting,
     blocked: BTreeMap<Transaction, Vec<NodeId>>,
     operator: OperatorRequests,
+    /// The bank's output. Empty between events.
+    votes: Votes,
 }
 
 impl CommitService {
@@ -82,6 +84,7 @@ impl CommitService {
             waiting: Waiting::new(calls_max),
             blocked: BTreeMap::new(),
             operator: OperatorRequests::new(),
+            votes: Votes::new(),
         }
     }
 
@@ -107,35 +110,17 @@ impl CommitService {
     fn begin<P: Protocol<Request = Request>>(
         &mut self,
         id: CallId,
-        age: u64,
-        updates: &[crate::bank::Update],
-        note: &Bytes,
+        work: Vec<(NodeId, Bytes)>,
         out: &mut Outbox<P>,
     ) {
-        let mut parts: BTreeMap<NodeId, Work> = BTreeMap::new();
-        for update in updates {
-            parts
-                .entry(update.node)
-                .or_insert_with(|| Work {
-                    age,
-                    updates: Vec::new(),
-                    note: note.clone(),
-                })
-                .updates
-                .push(*update);
-        }
-        let work: Vec<(NodeId, Bytes)> = parts
-            .into_iter()
-            .map(|(node, work)| (node, work.encode()))
-            .collect();
         let Some(token) = self.waiting.enter(id, &work) else {
             return out.answer(id, Answer::Refused(Refusal::Busy));
         };
         out.requests.push(Request::Begin { token, work });
     }
 
-    fn vote<P: Protocol<Request = Request>>(votes: Votes, out: &mut Outbox<P>) {
-        for (transaction, vote) in votes {
+    fn vote<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
+        for (transaction, vote) in self.votes.drain(..) {
             out.requests.push(Request::Vote { transaction, vote });
         }
     }
@@ -144,7 +129,6 @@ impl CommitService {
     fn done<P: Protocol<Request = Request>>(
         &mut self,
         transaction: Transaction,
-        votes: Votes,
         out: &mut Outbox<P>,
     ) {
         self.blocked.remove(&transaction);
@@ -155,7 +139,7 @@ impl CommitService {
         if let Some(state) = self.bank.checkpoint() {
             out.requests.push(Request::Checkpoint { state });
         }
-        Self::vote(votes, out);
+        self.vote(out);
     }
 
     fn ended<P: Protocol>(
@@ -193,7 +177,7 @@ where
         }
         match Operation::decode(call.body.clone()) {
             Ok(Operation::Transfer { age, updates, note }) => {
-                self.begin(call.id, age, &updates, &note, out);
+                self.begin(call.id, Work::split(age, updates, &note), out);
             }
             Ok(Operation::Audit {}) => {
                 let (changed, prepared) = self.bank.holdings();
@@ -217,7 +201,6 @@ where
     }
 
     fn event(&mut self, _now: Time, event: Event, out: &mut Outbox<P>) {
-        let mut votes = Votes::new();
         match event {
             Event::Started { token, transaction } => {
                 // The client may have abandoned the call before its transaction had an ID.
@@ -226,18 +209,18 @@ where
                 }
             }
             Event::Prepare { transaction, work } => {
-                self.bank.prepare(transaction, work, &mut votes);
-                Self::vote(votes, out);
+                self.bank.prepare(transaction, work, &mut self.votes);
+                self.vote(out);
             }
             Event::Restore { state } => self.bank.restore(state),
             Event::Recovered { transaction, redo } => self.bank.recovered(transaction, redo),
             Event::Commit { transaction, redo } => {
-                self.bank.commit(transaction, redo, &mut votes);
-                self.done(transaction, votes, out);
+                self.bank.commit(transaction, redo, &mut self.votes);
+                self.done(transaction, out);
             }
             Event::Abort { transaction } => {
-                self.bank.abort(transaction, &mut votes);
-                self.done(transaction, votes, out);
+                self.bank.abort(transaction, &mut self.votes);
+                self.done(transaction, out);
             }
             Event::Ended {
                 token,

@@ -4,19 +4,25 @@ use super::{Answer, CallId, Outbox, Refusal, is_too_much};
 use crate::{
     NodeId, Protocol, Token,
     contract::atomic_commit::{COORDINATOR_MOVED, Reason, Transaction},
+    sorted::SequenceMap,
 };
-use alloc::collections::BTreeMap;
 use bytes::Bytes;
+
+#[derive(Debug)]
+struct PendingCall {
+    id: CallId,
+    /// The size of the transaction's work.
+    bytes: usize,
+    transaction: Option<Transaction>,
+}
 
 /// The pending calls by token, and the transaction that each has begun.
 #[derive(Debug)]
 pub(super) struct Waiting {
     limit: usize,
     next_token: u64,
-    /// Each call's ID and the size of its transaction's work.
-    calls: BTreeMap<Token, (CallId, usize)>,
-    begun: BTreeMap<Token, Transaction>,
-    /// The sum of those sizes. Abandoned calls are not counted, because a coordinator that moves to
+    calls: SequenceMap<u64, PendingCall>,
+    /// The sum of their sizes. Abandoned calls are not counted, because a coordinator that moves to
     /// another machine never reports their outcome.
     bytes: usize,
 }
@@ -27,8 +33,7 @@ impl Waiting {
         Self {
             limit,
             next_token: 0,
-            calls: BTreeMap::new(),
-            begun: BTreeMap::new(),
+            calls: SequenceMap::new(),
             bytes: 0,
         }
     }
@@ -41,7 +46,14 @@ impl Waiting {
             return None;
         }
         let token = self.new_token();
-        self.calls.insert(token, (id, bytes));
+        self.calls.insert(
+            token.0,
+            PendingCall {
+                id,
+                bytes,
+                transaction: None,
+            },
+        );
         self.bytes += bytes;
         Some(token)
     }
@@ -54,17 +66,16 @@ impl Waiting {
 
     /// Records the ID of the call's transaction. Returns whether the client is still waiting.
     pub(super) fn started(&mut self, token: Token, transaction: Transaction) -> bool {
-        let waits = self.calls.contains_key(&token);
-        if waits {
-            self.begun.insert(token, transaction);
-        }
-        waits
+        let Some(call) = self.calls.get_mut(&token.0) else {
+            return false;
+        };
+        call.transaction = Some(transaction);
+        true
     }
 
     /// Removes the call and returns its ID, if the client is still waiting.
     pub(super) fn end(&mut self, token: Token) -> Option<CallId> {
-        self.begun.remove(&token);
-        self.forget(token)
+        self.forget(token).map(|call| call.id)
     }
 
     /// Rejects the call, if the client is still waiting. `coordinator` is the cluster's fixed
@@ -80,10 +91,9 @@ impl Waiting {
         out: &mut Outbox<P>,
     ) {
         if token == COORDINATOR_MOVED {
-            self.begun.clear();
             self.bytes = 0;
-            for (id, _) in core::mem::take(&mut self.calls).into_values() {
-                out.answer(id, Answer::Unknown);
+            for call in core::mem::take(&mut self.calls).values() {
+                out.answer(call.id, Answer::Unknown);
             }
             return;
         }
@@ -99,15 +109,13 @@ impl Waiting {
 
     /// Removes a call that its client has abandoned. Returns the transaction that it began, if any.
     pub(super) fn leave(&mut self, id: CallId) -> Option<Transaction> {
-        let mut waiting = self.calls.iter();
-        let token = *waiting.find(|(_, (call, _))| *call == id)?.0;
-        self.forget(token);
-        self.begun.remove(&token)
+        let token = *self.calls.iter().find(|(_, call)| call.id == id)?.0;
+        self.forget(Token(token))?.transaction
     }
 
-    fn forget(&mut self, token: Token) -> Option<CallId> {
-        let (id, bytes) = self.calls.remove(&token)?;
-        self.bytes -= bytes;
-        Some(id)
+    fn forget(&mut self, token: Token) -> Option<PendingCall> {
+        let call = self.calls.remove(&token.0)?;
+        self.bytes -= call.bytes;
+        Some(call)
     }
 }

@@ -5,6 +5,15 @@
 //! number of clients, keys, transactions or groups should remain B-trees unless they are filled in
 //! key order, because an insertion here shifts all later entries.
 
+mod node_set;
+mod sequence;
+
+#[doc(hidden)]
+pub use {
+    node_set::NodeSet,
+    sequence::{SequenceMap, SequenceSet, Sequential},
+};
+
 use alloc::vec::{self, Vec};
 use core::{borrow::Borrow, fmt, mem, ops::Index, slice};
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use consensus_core::{
     Boot, Early, Effects, Lsn, NodeId, Token,
     contract::atomic_commit::{AbortReason, Event, Outcome, Reason, Transaction},
+    sorted::NodeSet,
 };
 
 /// Whether a participant that runs the first release forgets this vote, and may vote yes on another
@@ -24,8 +25,8 @@ fn is_forgotten(vote: &Ballot) -> bool {
 /// Why a new transaction must be rejected, or `None` if it may begin.
 fn refusal(config: &Config, coordinator: &Coordinator, work: &[(NodeId, Bytes)]) -> Option<Reason> {
     let options = config.options();
-    let nodes: BTreeSet<NodeId> = work.iter().map(|(node, _)| *node).collect();
-    let known = |node: &NodeId| config.members().contains(*node);
+    let nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
+    let known = |node| config.members().contains(node);
     let oldest = coordinator.oldest_live();
     let span = match oldest.boot == coordinator.newest.boot {
         true => coordinator.newest.sequence + 1 - oldest.sequence,
@@ -196,8 +197,8 @@ impl TwoPhase {
         live.phase = Phase::Collecting {
             participants,
             missing: work,
-            yes: BTreeSet::new(),
-            working: BTreeSet::new(),
+            yes: NodeSet::default(),
+            working: NodeSet::default(),
         };
         if live.presumption == Presumption::Commit {
             let nodes = match &live.phase {
@@ -295,7 +296,7 @@ impl TwoPhase {
             Phase::Collecting { missing, yes, .. } if late => {
                 let node = silent.unwrap_or_default();
                 if planted!(self.config, SilenceIsConsent) {
-                    yes.extend(core::mem::take(missing).into_keys());
+                    yes.extend(core::mem::take(missing).keys().copied());
                     self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
                 } else {
                     self.decide(
@@ -400,9 +401,10 @@ impl TwoPhase {
 
     /// Records a peer's incarnation. If it is new, resumes the transactions that depend on it.
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
-        let lost = match self.boots.contains_key(&from) {
-            true => BTreeSet::new(),
-            false => self.awaiting_large_work(from),
+        let lost = match self.boots.get(&from) {
+            Some(known) if boot <= *known => return,
+            Some(_) => BTreeSet::new(),
+            None => self.awaiting_large_work(from),
         };
         let known = self.boots.entry(from).or_insert(Boot(0));
         if boot <= *known {
@@ -440,7 +442,7 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let mut unasked = Vec::new();
-        for (transaction, live) in &mut self.coordinator.live {
+        for (transaction, live) in self.coordinator.live.iter_mut() {
             // One-phase commits are excluded: the older incarnation's response may still be in
             // flight, and would be mistaken for that of the new one.
             if let Phase::Collecting {

@@ -6,14 +6,12 @@ mod one_phase;
 mod second_phase;
 
 use crate::{Presumption, config::LARGE_WORK, garbage::At};
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use consensus_core::{
     Boot, IgnoredInEq, NodeId, Time, Token,
     contract::atomic_commit::{AbortReason, Outcome, Transaction},
+    sorted::{NodeSet, SequenceMap, SortedMap},
 };
 
 /// The state of the coordinator role.
@@ -22,9 +20,9 @@ pub(crate) struct Coordinator {
     /// The newest transaction of this incarnation.
     pub(crate) newest: Transaction,
     /// Transactions that the coordinator has not forgotten yet.
-    pub(crate) live: BTreeMap<Transaction, Live>,
+    pub(crate) live: SequenceMap<Transaction, Live>,
     /// Outcomes of finished transactions, retained only for client inquiries.
-    pub(crate) remembered: BTreeMap<Transaction, (Outcome, AbortReason)>,
+    pub(crate) remembered: SequenceMap<Transaction, (Outcome, AbortReason)>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
@@ -48,15 +46,15 @@ pub(crate) struct Live {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Phase {
     /// Waiting to learn the current incarnation of each participant.
-    Greeting { work: BTreeMap<NodeId, Bytes> },
+    Greeting { work: SortedMap<NodeId, Bytes> },
     /// Waiting for votes.
     Collecting {
         participants: Vec<(NodeId, Boot)>,
         /// The participants that have not voted, with their work.
-        missing: BTreeMap<NodeId, Bytes>,
-        yes: BTreeSet<NodeId>,
+        missing: SortedMap<NodeId, Bytes>,
+        yes: NodeSet,
         /// The members of `missing` that have reported in this round that they are still working.
-        working: BTreeSet<NodeId>,
+        working: NodeSet,
     },
     /// One-phase commit: the only participant decides.
     Delegated { to: NodeId, boot: Boot, work: Bytes },
@@ -64,7 +62,7 @@ pub(crate) enum Phase {
     Decided {
         outcome: Outcome,
         reason: AbortReason,
-        unacknowledged: BTreeSet<NodeId>,
+        unacknowledged: NodeSet,
     },
 }
 
@@ -88,8 +86,8 @@ impl Coordinator {
     pub(crate) const fn new(node: NodeId, boot: Boot) -> Self {
         Self {
             newest: start_of(node, boot),
-            live: BTreeMap::new(),
-            remembered: BTreeMap::new(),
+            live: SequenceMap::new(),
+            remembered: SequenceMap::new(),
         }
     }
 

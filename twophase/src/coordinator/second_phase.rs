@@ -3,10 +3,11 @@
 
 use super::{Live, Phase};
 use crate::{Message, Presumption, Record, Timer, TwoPhase, config::backoff};
-use alloc::{collections::BTreeSet, vec, vec::Vec};
+use alloc::vec;
 use consensus_core::{
     Early, Effects, NodeId,
     contract::atomic_commit::{AbortReason, Event, Outcome, Transaction},
+    sorted::NodeSet,
 };
 
 impl TwoPhase {
@@ -66,7 +67,7 @@ impl TwoPhase {
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
-        told: &BTreeSet<NodeId>,
+        told: &NodeSet,
         effects: &mut Effects<Self>,
     ) {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
@@ -78,7 +79,7 @@ impl TwoPhase {
             outcome,
             presumption: live.presumption,
             participants: match acknowledges {
-                true => told.iter().copied().collect(),
+                true => told.iter().collect(),
                 false => vec![],
             },
         };
@@ -153,12 +154,12 @@ impl TwoPhase {
             presumption: live.presumption,
             oldest_live,
         };
-        let nodes: Vec<NodeId> = match to {
-            Some(node) => vec![node],
-            None => unacknowledged.iter().copied().collect(),
+        let nodes = match to {
+            Some(node) => NodeSet::from_iter([node]),
+            None => unacknowledged.clone(),
         };
         let early = planted!(self.config, CommitBeforeDisk);
-        for node in nodes {
+        for node in nodes.iter() {
             if early && node != self.config.node() {
                 effects.send_early(node, message.clone(), Early::QuorumHolds);
             } else {
@@ -181,7 +182,7 @@ impl TwoPhase {
         if unacknowledged.is_empty() || planted!(self.config, ForgetsEarly) {
             effects.cancel_timer(Timer::Acknowledgements(transaction));
             effects.persist_lazily(Record::End { transaction });
-            let was_oldest = self.coordinator.live.keys().next() == Some(&transaction);
+            let was_oldest = self.coordinator.oldest_live() == transaction;
             self.end(transaction);
             if was_oldest {
                 self.resend_oldest_decision(effects);

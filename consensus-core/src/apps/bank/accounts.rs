@@ -5,11 +5,9 @@ use crate::{
     Decoder, Field, NodeId,
     bank::{Update, Work, refusal},
     contract::atomic_commit::{Transaction, Vote},
+    sorted::{SequenceMap, SequenceSet},
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// The votes that a resource has decided on.
@@ -38,14 +36,18 @@ pub struct Bank {
     node: NodeId,
     initial: i64,
     /// Each account's difference from the initial balance. Absent if it is zero.
-    changed: BTreeMap<u64, i64>,
-    prepared: BTreeMap<Transaction, Work>,
+    changed: SequenceMap<u64, i64>,
+    prepared: SequenceMap<Transaction, Work>,
     locks: Locks,
+    /// The lock table's output. Empty between calls.
+    verdicts: Vec<Verdict>,
+    /// Scratch space for the updates of one transaction.
+    sorted: Vec<Update>,
     /// The transactions committed since the last checkpoint, to ignore duplicate commits.
-    applied: BTreeSet<Transaction>,
+    applied: SequenceSet<Transaction>,
     /// The transactions committed between the last two checkpoints. A duplicate commit may have
     /// been in flight when the last checkpoint was taken.
-    covered: BTreeSet<Transaction>,
+    covered: SequenceSet<Transaction>,
     checkpoint_every: usize,
     /// The size of the last checkpoint.
     checkpoint_bytes: usize,
@@ -62,11 +64,13 @@ impl Bank {
         Self {
             node,
             initial,
-            changed: BTreeMap::new(),
-            prepared: BTreeMap::new(),
+            changed: SequenceMap::new(),
+            prepared: SequenceMap::new(),
             locks: Locks::new(policy),
-            applied: BTreeSet::new(),
-            covered: BTreeSet::new(),
+            verdicts: Vec::new(),
+            sorted: Vec::new(),
+            applied: SequenceSet::default(),
+            covered: SequenceSet::default(),
             checkpoint_every,
             checkpoint_bytes: 0,
         }
@@ -108,22 +112,24 @@ impl Bank {
         if work.updates.iter().all(|update| update.delta == 0) {
             return Vote::ReadOnly;
         }
-        let mut after: BTreeMap<u64, i64> = BTreeMap::new();
-        for update in &work.updates {
-            let held = self.changed.get(&update.account).copied().unwrap_or(0);
-            let entry = after.entry(update.account).or_insert(held);
-            let Some(sum) = entry.checked_add(update.delta) else {
+        self.sorted.clone_from(&work.updates);
+        self.sorted.sort_by_key(|update| update.account);
+        let mut is_overdrawn = false;
+        for updates in self
+            .sorted
+            .chunk_by(|one, next| one.account == next.account)
+        {
+            let before = self.changed.get(&updates[0].account).copied().unwrap_or(0);
+            let mut deltas = updates.iter().map(|update| update.delta);
+            let Some(after) = deltas.try_fold(before, i64::checked_add) else {
                 // Saturating here would create or lose money.
                 return Vote::No {
                     reason: Bytes::from_static(refusal::OVERFLOW),
                 };
             };
-            *entry = sum;
+            is_overdrawn |= self.initial.saturating_add(after) < 0;
         }
-        if after
-            .values()
-            .any(|held| self.initial.saturating_add(*held) < 0)
-        {
+        if is_overdrawn {
             return Vote::No {
                 reason: Bytes::from_static(refusal::FUNDS),
             };
@@ -135,33 +141,32 @@ impl Bank {
 
     /// Turns the lock table's verdicts into votes. Any vote but yes releases its locks, which may
     /// produce further verdicts.
-    fn settle(&mut self, mut verdicts: Vec<Verdict>, votes: &mut Votes) {
-        while !verdicts.is_empty() {
-            let mut more = Vec::new();
-            for verdict in verdicts.drain(..) {
-                let (transaction, vote) = match verdict {
-                    Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
-                    Verdict::Refused(transaction) => (
-                        transaction,
-                        Vote::No {
-                            reason: Bytes::from_static(refusal::LOCKED),
-                        },
-                    ),
-                    Verdict::Wounded(transaction) => (
-                        transaction,
-                        Vote::No {
-                            reason: Bytes::from_static(refusal::WOUNDED),
-                        },
-                    ),
-                };
-                if !matches!(vote, Vote::Yes { .. }) {
-                    self.prepared.remove(&transaction);
-                    self.locks.release(transaction, &mut more);
-                }
-                votes.push((transaction, vote));
+    fn settle(&mut self, votes: &mut Votes) {
+        let mut next = 0;
+        while let Some(verdict) = self.verdicts.get(next).cloned() {
+            next += 1;
+            let (transaction, vote) = match verdict {
+                Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
+                Verdict::Refused(transaction) => (
+                    transaction,
+                    Vote::No {
+                        reason: Bytes::from_static(refusal::LOCKED),
+                    },
+                ),
+                Verdict::Wounded(transaction) => (
+                    transaction,
+                    Vote::No {
+                        reason: Bytes::from_static(refusal::WOUNDED),
+                    },
+                ),
+            };
+            if !matches!(vote, Vote::Yes { .. }) {
+                self.prepared.remove(&transaction);
+                self.locks.release(transaction, &mut self.verdicts);
             }
-            verdicts = more;
+            votes.push((transaction, vote));
         }
+        self.verdicts.clear();
     }
 }
 
@@ -175,11 +180,11 @@ impl Resource for Bank {
             let reason = Bytes::from_static(refusal::MALFORMED);
             return votes.push((transaction, Vote::No { reason }));
         };
-        let mut verdicts = Vec::new();
         let (age, wanted) = (work.age, accounts(&work));
         self.prepared.insert(transaction, work);
-        self.locks.acquire(transaction, age, wanted, &mut verdicts);
-        self.settle(verdicts, votes);
+        self.locks
+            .acquire(transaction, age, wanted, &mut self.verdicts);
+        self.settle(votes);
     }
 
     fn recovered(&mut self, transaction: Transaction, redo: Bytes) {
@@ -197,7 +202,7 @@ impl Resource for Bank {
             && self.applied.insert(transaction)
         {
             for update in &work.updates {
-                let held = self.changed.entry(update.account).or_insert(0);
+                let held = self.changed.get_or_insert_with(update.account, || 0);
                 // Saturates only for work that was prepared by a version that did not reject
                 // overflows.
                 *held = held.saturating_add(update.delta);
@@ -206,16 +211,14 @@ impl Resource for Bank {
                 }
             }
         }
-        let mut verdicts = Vec::new();
-        self.locks.release(transaction, &mut verdicts);
-        self.settle(verdicts, votes);
+        self.locks.release(transaction, &mut self.verdicts);
+        self.settle(votes);
     }
 
     fn abort(&mut self, transaction: Transaction, votes: &mut Votes) {
         self.prepared.remove(&transaction);
-        let mut verdicts = Vec::new();
-        self.locks.release(transaction, &mut verdicts);
-        self.settle(verdicts, votes);
+        self.locks.release(transaction, &mut self.verdicts);
+        self.settle(votes);
     }
 
     fn checkpoint(&mut self) -> Option<Bytes> {
@@ -224,8 +227,17 @@ impl Resource for Bank {
             return None;
         }
         self.covered = core::mem::take(&mut self.applied);
-        let mut out = Vec::new();
-        self.holdings().0.put(&mut out);
+        let mut out = Vec::with_capacity(self.checkpoint_bytes + self.checkpoint_bytes / 8);
+        (self.changed.len() as u64).put(&mut out);
+        for (&account, &delta) in self.changed.iter() {
+            let node = self.node;
+            Update {
+                node,
+                account,
+                delta,
+            }
+            .put(&mut out);
+        }
         self.checkpoint_bytes = out.len();
         Some(out.into())
     }

@@ -133,11 +133,33 @@ impl Work {
     /// Encodes the work.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
-        self.age.put(&mut out);
-        self.updates.put(&mut out);
-        self.note.put(&mut out);
+        let mut out = Vec::with_capacity(Self::bytes_max(&self.updates, &self.note));
+        Self::put(self.age, &self.updates, &self.note, &mut out);
         out.into()
+    }
+
+    /// Encodes the work of each node of a transfer, in the order of the nodes.
+    pub(crate) fn split(age: u64, mut updates: Vec<Update>, note: &Bytes) -> Vec<(NodeId, Bytes)> {
+        updates.sort_by_key(|update| update.node);
+        let parts = updates.chunk_by(|one, next| one.node == next.node);
+        let encode = |updates: &[Update]| {
+            let mut out = Vec::with_capacity(Self::bytes_max(updates, note));
+            Self::put(age, updates, note, &mut out);
+            (updates[0].node, out.into())
+        };
+        parts.map(encode).collect()
+    }
+
+    /// An upper bound on the encoded size, so that the buffer never grows.
+    const fn bytes_max(updates: &[Update], note: &[u8]) -> usize {
+        24 * (1 + updates.len()) + note.len()
+    }
+
+    fn put(age: u64, updates: &[Update], note: &Bytes, out: &mut Vec<u8>) {
+        age.put(out);
+        (updates.len() as u64).put(out);
+        updates.iter().for_each(|update| update.put(out));
+        note.put(out);
     }
 
     /// Decodes the output of [`encode`](Self::encode).

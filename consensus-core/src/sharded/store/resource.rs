@@ -11,10 +11,11 @@ use crate::{
         refusal::LOCKED,
     },
     contract::atomic_commit::{Transaction, Vote},
+    sorted::SequenceSet,
     wire::kept,
 };
 use alloc::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     string::ToString as _,
     vec::Vec,
 };
@@ -135,10 +136,10 @@ pub struct Store {
     in_flight: BTreeMap<Transaction, Work>,
     locks: Locks,
     /// Transactions committed since the last checkpoint. A duplicate commit must have no effect.
-    applied: BTreeSet<Transaction>,
+    applied: SequenceSet<Transaction>,
     /// Transactions committed between the last two checkpoints. A duplicate commit may have been in
     /// flight during the last one.
-    covered: BTreeSet<Transaction>,
+    covered: SequenceSet<Transaction>,
     checkpoint_every: usize,
     /// Maximum size of one value, so that it fits a message together with its version.
     value_bytes_max: usize,
@@ -208,8 +209,8 @@ impl Store {
             in_flight: BTreeMap::new(),
             // Only the leader runs the policy. The log holds the resulting locks and writes.
             locks: Locks::new(limits.policy),
-            applied: BTreeSet::new(),
-            covered: BTreeSet::new(),
+            applied: SequenceSet::default(),
+            covered: SequenceSet::default(),
             checkpoint_every: limits.checkpoint_every,
             value_bytes_max: limits.read_bytes_max.saturating_sub(ITEM_BYTES),
             fresh: 0,

@@ -1,0 +1,332 @@
+//! Ordered collections for keys that are allocated consecutively, such as transaction IDs.
+//!
+//! Entries are grouped into pages of 64 consecutive keys, and a bitmap locates an entry within its
+//! page. Hundreds of transactions in flight thus take one B-tree node, and removing the oldest
+//! moves no other entry. With scattered keys, operations are still logarithmic.
+
+use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
+use core::{
+    fmt, mem,
+    ops::{Bound, RangeBounds},
+};
+
+/// A key of a [`SequenceMap`].
+pub trait Sequential: Copy + Ord {
+    /// A number that is unique to this key, and has the same order.
+    fn ordinal(self) -> u128;
+}
+
+impl Sequential for u64 {
+    #[inline]
+    fn ordinal(self) -> u128 {
+        self.into()
+    }
+}
+
+/// The number of the page of `key`, and its bit there.
+#[inline]
+fn locate(key: impl Sequential) -> (u128, u64) {
+    let ordinal = key.ordinal();
+    (ordinal / 64, 1 << (ordinal % 64))
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Page<K, V> {
+    occupied: u64,
+    /// In key order. Never empty.
+    entries: VecDeque<(K, V)>,
+}
+
+impl<K, V> Page<K, V> {
+    /// The index of the entry for `bit`, or else the index at which to insert it.
+    #[inline]
+    const fn find(&self, bit: u64) -> Result<usize, usize> {
+        let index = (self.occupied & (bit - 1)).count_ones() as usize;
+        match self.occupied & bit {
+            0 => Err(index),
+            _ => Ok(index),
+        }
+    }
+}
+
+/// An ordered map for mostly consecutive keys. Its methods behave like those of `BTreeMap`.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct SequenceMap<K, V> {
+    pages: BTreeMap<u128, Page<K, V>>,
+    len: usize,
+    /// The empty buffer of the last page that was removed, which the next page reuses.
+    spare: VecDeque<(K, V)>,
+}
+
+impl<K, V> SequenceMap<K, V> {
+    /// An empty map.
+    pub const fn new() -> Self {
+        Self {
+            pages: BTreeMap::new(),
+            len: 0,
+            spare: VecDeque::new(),
+        }
+    }
+
+    /// The number of entries.
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether the map is empty.
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// All entries, in order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> + Clone {
+        let entries = self.pages.values().flat_map(|page| &page.entries);
+        entries.map(|(key, value)| (key, value))
+    }
+
+    /// All entries in order, with mutable values.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        let entries = self.pages.values_mut().flat_map(|page| &mut page.entries);
+        entries.map(|(key, value)| (&*key, value))
+    }
+
+    /// All keys, in order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
+        self.iter().map(|(key, _)| key)
+    }
+
+    /// All values, in key order.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.iter().map(|(_, value)| value)
+    }
+
+    /// Mutable references to all values, in key order.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+}
+
+impl<K: Sequential, V> SequenceMap<K, V> {
+    /// The entry with the smallest key.
+    pub fn first_key_value(&self) -> Option<(&K, &V)> {
+        let (key, value) = self.pages.first_key_value()?.1.entries.front()?;
+        Some((key, value))
+    }
+
+    /// The value for `key`.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        let (number, bit) = locate(*key);
+        let page = self.pages.get(&number)?;
+        Some(&page.entries[page.find(bit).ok()?].1)
+    }
+
+    /// A mutable reference to the value for `key`.
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let (number, bit) = locate(*key);
+        let page = self.pages.get_mut(&number)?;
+        let index = page.find(bit).ok()?;
+        Some(&mut page.entries[index].1)
+    }
+
+    /// Whether the map contains `key`.
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Returns the value for `key`, first inserting the result of `create` if there is none.
+    pub fn get_or_insert_with(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
+        let (number, bit) = locate(key);
+        let page = self.pages.entry(number).or_insert_with(|| Page {
+            occupied: 0,
+            entries: mem::take(&mut self.spare),
+        });
+        let index = page.find(bit).unwrap_or_else(|index| {
+            match index == page.entries.len() {
+                true => page.entries.push_back((key, create())),
+                false => page.entries.insert(index, (key, create())),
+            }
+            page.occupied |= bit;
+            self.len += 1;
+            index
+        });
+        &mut page.entries[index].1
+    }
+
+    /// Sets the value for `key` and returns the previous value.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let mut value = Some(value);
+        let stored = self.get_or_insert_with(key, || value.take().expect("it was just set"));
+        value.map(|value| mem::replace(stored, value))
+    }
+
+    /// Removes `key` and returns its value.
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        let (number, bit) = locate(*key);
+        let Entry::Occupied(mut entry) = self.pages.entry(number) else {
+            return None;
+        };
+        let page = entry.get_mut();
+        let (_, value) = match page.find(bit).ok()? {
+            0 => page.entries.pop_front(),
+            index => page.entries.remove(index),
+        }?;
+        page.occupied &= !bit;
+        self.len -= 1;
+        if page.occupied == 0 {
+            self.spare = entry.remove().entries;
+        }
+        Some(value)
+    }
+
+    /// Removes and returns the entry with the smallest key.
+    pub fn pop_first(&mut self) -> Option<(K, V)> {
+        let key = *self.first_key_value()?.0;
+        Some((key, self.remove(&key)?))
+    }
+
+    /// Keeps only the entries for which `keep` returns `true`. Visits them in order.
+    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+        self.pages.retain(|_, page| {
+            page.entries.retain_mut(|(key, value)| {
+                let is_kept = keep(key, value);
+                if !is_kept {
+                    page.occupied &= !locate(*key).1;
+                    self.len -= 1;
+                }
+                is_kept
+            });
+            page.occupied != 0
+        });
+    }
+
+    /// The entries whose keys are in `range`, in order.
+    pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
+        let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
+        let first = match start {
+            Bound::Included(key) | Bound::Excluded(key) => locate(key).0,
+            Bound::Unbounded => 0,
+        };
+        let entries = self
+            .pages
+            .range(first..)
+            .flat_map(|(_, page)| &page.entries);
+        entries
+            .skip_while(move |(key, _)| !(start, Bound::Unbounded).contains(key))
+            .take_while(move |(key, _)| (Bound::Unbounded, end).contains(key))
+            .map(|(key, value)| (key, value))
+    }
+}
+
+impl<K, V> Default for SequenceMap<K, V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<K: Sequential, V> FromIterator<(K, V)> for SequenceMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut map = Self::new();
+        for (key, value) in entries {
+            map.insert(key, value);
+        }
+        map
+    }
+}
+
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for SequenceMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+/// An ordered set of mostly consecutive keys. Its methods behave like those of `BTreeSet`.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct SequenceSet<K>(SequenceMap<K, ()>);
+
+impl<K: Sequential> SequenceSet<K> {
+    /// The number of elements.
+    pub const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether the set is empty.
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether the set contains `key`.
+    pub fn contains(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// Adds an element and returns whether it was new.
+    pub fn insert(&mut self, key: K) -> bool {
+        self.0.insert(key, ()).is_none()
+    }
+
+    /// Removes an element and returns whether it was present.
+    pub fn remove(&mut self, key: &K) -> bool {
+        self.0.remove(key).is_some()
+    }
+
+    /// All elements, in order.
+    pub fn iter(&self) -> impl Iterator<Item = &K> + Clone {
+        self.0.keys()
+    }
+
+    /// The elements in `range`, in order.
+    pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = &K> {
+        self.0.range(range).map(|(key, ())| key)
+    }
+}
+
+impl<K> Default for SequenceSet<K> {
+    fn default() -> Self {
+        Self(SequenceMap::new())
+    }
+}
+
+impl<K: Sequential> FromIterator<K> for SequenceSet<K> {
+    fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
+        Self(keys.into_iter().map(|key| (key, ())).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Boot, NodeId, contract::atomic_commit::Transaction};
+
+    /// Keys that cross pages, and reach the limits of each field.
+    fn key(number: u64) -> Transaction {
+        Transaction {
+            coordinator: NodeId([1, u16::MAX][number as usize % 2]),
+            boot: Boot([0, u32::MAX][number as usize / 2 % 2]),
+            sequence: (number / 4 * 9).wrapping_sub(10),
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn behaves_like_a_btree(steps in proptest::collection::vec((0..10, 0..60_u64, 0..60_u64), 0..100)) {
+            let (mut map, mut model) = (SequenceMap::new(), BTreeMap::new());
+            for (operation, number, value) in steps {
+                let (key, other) = (key(number), key(value));
+                match operation {
+                    0 => assert_eq!(map.pop_first(), model.pop_first()),
+                    1 => {
+                        map.retain(|_, kept| *kept % 8 != value % 8);
+                        model.retain(|_, kept| *kept % 8 != value % 8);
+                    }
+                    2 | 3 => assert_eq!(map.remove(&key), model.remove(&key)),
+                    _ => assert_eq!(map.insert(key, value), model.insert(key, value)),
+                }
+                assert_eq!((map.len(), map.get(&other)), (model.len(), model.get(&other)));
+                let range = key.min(other)..key.max(other);
+                assert!(map.range(range.clone()).eq(model.range(range)));
+            }
+            // The model checker needs equality to be independent of the history.
+            assert_eq!(map, SequenceMap::from_iter(model));
+        }
+    }
+}
