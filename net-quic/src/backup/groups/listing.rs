@@ -4,7 +4,7 @@ use super::super::{
     BackupError, BackupOptions, LED_WITHIN, PAUSE, RESPONSE_TIMEOUT, shards::has_shards,
     source::Unresponsive,
 };
-use crate::{CallError, Client, node::GROUP, transport::call::WHOLE_HOST};
+use crate::{CallError, Client, transport::call::WHOLE_HOST};
 use consensus_core::{GroupId, NodeId};
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Listing {
         Some(match status.get("settings") {
             _ if has_shards(&status) => Self::Shards,
             // Since the release that added this field, a host would have listed its groups.
-            Some(_) => Self::Groups([GROUP].into()),
+            Some(_) => Self::Groups([GroupId::default()].into()),
             None => Self::GroupZeroOrMore,
         })
     }
@@ -55,7 +55,7 @@ impl Client {
     pub async fn has_several_groups(&self) -> Result<bool, BackupError> {
         let listings = self.listings(LED_WITHIN).await?;
         Ok(listings.iter().any(|(_, listing)| {
-            matches!(listing, Ok(Listing::Groups(groups)) if groups.last() > Some(&GROUP))
+            matches!(listing, Ok(Listing::Groups(groups)) if groups.last() > Some(&GroupId::default()))
         }))
     }
 
@@ -72,7 +72,7 @@ impl Client {
                 Ok(Listing::Groups(listed)) => groups.extend(listed),
                 Ok(Listing::Shards) => return Err(BackupError::HasShards),
                 Ok(Listing::GroupZeroOrMore) => {
-                    groups.insert(GROUP);
+                    groups.insert(GroupId::default());
                     unlisted.push((node, "it needs release 0.1.2".to_owned()));
                 }
                 Err(error) => unlisted.push((node, error.to_string())),
@@ -113,7 +113,11 @@ impl Client {
     async fn listing(&self, node: NodeId) -> Result<Listing, CallError> {
         let status = match self.group(WHOLE_HOST).inspect(node, RESPONSE_TIMEOUT).await {
             // A single-group node, or an earlier release.
-            Err(CallError::Denied(_)) => self.group(GROUP).inspect(node, RESPONSE_TIMEOUT).await,
+            Err(CallError::Denied(_)) => {
+                self.group(GroupId::default())
+                    .inspect(node, RESPONSE_TIMEOUT)
+                    .await
+            }
             status => status,
         };
         Listing::of(&status?).ok_or_else(|| CallError::Denied("its status is invalid".into()))
