@@ -18,6 +18,7 @@
 //! # }
 //! ```
 
+mod compat;
 mod groups;
 mod progress;
 mod shards;
@@ -36,7 +37,7 @@ use consensus_core::{
     ClientId, GroupId, Index, NodeId, Sequence,
     service::{Answer, Refusal},
 };
-use progress::Observer;
+use progress::{Observer, Reporter};
 use source::{Download, Unresponsive};
 use std::{
     collections::BTreeSet,
@@ -77,6 +78,19 @@ pub struct BackupOptions {
     /// For [`Client::backup_groups`]: groups that the backup must contain even if no node lists
     /// them. Default: none.
     pub required_groups: BTreeSet<GroupId>,
+    progress: Reporter,
+}
+
+impl BackupOptions {
+    /// Reports each step and each failover to `progress`. By default only failovers are logged.
+    #[must_use]
+    pub fn with_progress(
+        mut self,
+        progress: impl Fn(BackupProgress<'_>) + Send + Sync + 'static,
+    ) -> Self {
+        self.progress = Reporter::new(progress);
+        self
+    }
 }
 
 impl Default for BackupOptions {
@@ -87,6 +101,7 @@ impl Default for BackupOptions {
             patience: Duration::from_secs(600),
             nodes_down_max: 0,
             required_groups: BTreeSet::new(),
+            progress: Reporter::default(),
         }
     }
 }
@@ -272,21 +287,18 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<Backup, BackupError> {
-        self.backup_with_progress(file, options, log_failover).await
+        self.write_log(file, options, &|step| options.progress.report(step))
+            .await
     }
 
-    /// Like [`backup`](Self::backup), but reports each step and each failover to `progress`.
-    ///
-    /// # Errors
-    /// [`BackupError`]. An existing file is left in place.
-    pub async fn backup_with_progress(
+    async fn write_log(
         &self,
         file: &Path,
         options: &BackupOptions,
-        progress: impl Fn(BackupProgress<'_>) + Send + Sync,
+        progress: Observer<'_>,
     ) -> Result<Backup, BackupError> {
         let (target, unresponsive) = (AsyncTarget::create(file)?, Unresponsive::default());
-        let copied = self.copy_group(&target, 0, options, &progress, &unresponsive);
+        let copied = self.copy_group(&target, 0, options, progress, &unresponsive);
         let (backup, _) = copied.await?;
         Ok(backup.moved_to(&target.with(Target::publish).await?))
     }
@@ -402,13 +414,6 @@ impl Client {
         let text = self.inspect(node, RESPONSE_TIMEOUT).await;
         unresponsive.note(node, &text);
         text.map_or(Ok(None), |text| seen(node, &text))
-    }
-}
-
-/// The observer for callers that do not ask for progress.
-fn log_failover(progress: BackupProgress<'_>) {
-    if let BackupProgress::SourceFailed(..) | BackupProgress::CutLost = progress {
-        tracing::warn!("backup: {progress}");
     }
 }
 

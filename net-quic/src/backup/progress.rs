@@ -2,7 +2,7 @@
 
 use super::BackupError;
 use consensus_core::{GroupId, NodeId};
-use std::fmt;
+use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
 
 /// The current step of a backup. `Display` describes it for an operator.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +52,40 @@ pub enum BackupProgress<'a> {
 
 /// Receives progress reports.
 pub(super) type Observer<'a> = &'a (dyn Fn(BackupProgress<'_>) + Sync);
+
+type Callback = dyn Fn(BackupProgress<'_>) + Send + Sync;
+
+/// The observer in the options of a backup, with the traits that those options were released with.
+#[derive(Clone, Default)]
+pub(super) struct Reporter(Option<Arc<AssertUnwindSafe<Box<Callback>>>>);
+
+impl Reporter {
+    pub(super) fn new(callback: impl Fn(BackupProgress<'_>) + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(AssertUnwindSafe(Box::new(callback)))))
+    }
+
+    pub(super) fn report(&self, step: BackupProgress<'_>) {
+        if let Some(callback) = &self.0 {
+            (callback.0)(step);
+        } else if let BackupProgress::SourceFailed(..) | BackupProgress::CutLost = step {
+            tracing::warn!("backup: {step}");
+        }
+    }
+}
+
+impl PartialEq for Reporter {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    }
+}
+
+impl Eq for Reporter {}
+
+impl fmt::Debug for Reporter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reporter")
+    }
+}
 
 impl fmt::Display for BackupProgress<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -363,18 +363,18 @@ mod tests {
                 node,
                 ..BackupOptions::default()
             };
-            let sources = Mutex::new(Vec::new());
-            let observe = |progress: BackupProgress<'_>| {
+            let (sender, sources) = std::sync::mpsc::channel();
+            let observe = move |progress: BackupProgress<'_>| {
                 if let BackupProgress::Preparing(node) = progress {
-                    sources.lock().unwrap().push(node.0);
+                    sender.send(node.0).unwrap();
                 }
             };
             let taken = operator
-                .backup_with_progress(&file, &options, observe)
+                .backup(&file, &options.with_progress(observe))
                 .await;
             let is_denied = matches!(taken, Err(BackupError::Call(CallError::Denied(_))));
             assert!(is_denied, "{taken:?}");
-            assert_eq!(*sources.lock().unwrap(), expected);
+            assert_eq!(Vec::from_iter(sources.try_iter()), expected);
             assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
         }
     }

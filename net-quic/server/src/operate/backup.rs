@@ -48,7 +48,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
         let config = nodes.config.as_deref().map(Config::read).transpose()?;
         let activity = Activity::begin("backup", BackupProgress::AwaitingLeader);
         let group_prefix = Mutex::new(String::new());
-        let report = |progress: BackupProgress<'_>| {
+        let report = move |progress: BackupProgress<'_>| {
             let mut prefix = group_prefix.lock().unwrap_or_else(PoisonError::into_inner);
             match progress {
                 BackupProgress::Group { .. } => *prefix = format!("{progress}: "),
@@ -58,6 +58,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 _ => activity.step(format_args!("{prefix}{progress}")),
             }
         };
+        let mut options = options.with_progress(report);
         let group = match (nodes.config.as_deref().zip(config.as_ref()), flags.group) {
             (Some((file, config)), None) if config.groups > 1 => {
                 check_routing(file, config, &client).await?;
@@ -74,7 +75,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
             }
         };
         let Some(group) = group else {
-            let taken = client.backup_groups_with_progress(&flags.file, &options, report);
+            let taken = client.backup_groups(&flags.file, &options);
             show_groups(&taken.await.map_err(|error| match error {
                 BackupError::Unlisted { .. } => refusal(format!("{error} with --nodes-down")),
                 _ => refused(error),
@@ -85,11 +86,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
         // Without a configuration file, the nodes report whether they have shards.
         let of_log = match config.and_then(|config| config.shards) {
             Some(_) => Err(BackupError::HasShards),
-            None => {
-                client
-                    .backup_with_progress(&flags.file, &options, report)
-                    .await
-            }
+            None => client.backup(&flags.file, &options).await,
         };
         match of_log {
             Err(BackupError::HasShards) if flags.node.is_some() => {
@@ -98,9 +95,7 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 ));
             }
             Err(BackupError::HasShards) => {
-                let taken = client
-                    .backup_shards_with_progress(&flags.file, &options, report)
-                    .await;
+                let taken = client.backup_shards(&flags.file, &options).await;
                 show_shards(&taken.map_err(refused)?);
             }
             taken => show(&taken.map_err(refused)?),

@@ -4,7 +4,7 @@ mod format;
 mod listing;
 
 use super::{
-    Backup, BackupError, BackupOptions, BackupProgress, SnapshotError, failed, log_failover,
+    Backup, BackupError, BackupOptions, BackupProgress, SnapshotError, failed, progress::Observer,
     source::Unresponsive, starts_with, target::AsyncTarget,
 };
 use crate::Client;
@@ -102,20 +102,15 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<GroupsBackup, BackupError> {
-        self.backup_groups_with_progress(file, options, log_failover)
+        self.write_groups(file, options, &|step| options.progress.report(step))
             .await
     }
 
-    /// Like [`backup_groups`](Self::backup_groups), but reports each step and each failover to
-    /// `progress`.
-    ///
-    /// # Errors
-    /// [`BackupError`], also if only one group fails. An existing file is left in place.
-    pub async fn backup_groups_with_progress(
+    pub(super) async fn write_groups(
         &self,
         file: &Path,
         options: &BackupOptions,
-        progress: impl Fn(BackupProgress<'_>) + Send + Sync,
+        progress: Observer<'_>,
     ) -> Result<GroupsBackup, BackupError> {
         let (target, unresponsive) = (AsyncTarget::create(file)?, Unresponsive::default());
         progress(BackupProgress::ListingGroups);
@@ -125,7 +120,7 @@ impl Client {
         for (done, group) in listed.into_iter().enumerate() {
             progress(BackupProgress::Group { group, done, total });
             let client = self.group(group);
-            let copied = client.copy_group(&target, start, options, &progress, &unresponsive);
+            let copied = client.copy_group(&target, start, options, progress, &unresponsive);
             let (backup, end) = copied.await.map_err(|error| BackupError::Group {
                 group,
                 source: Box::new(error),

@@ -7,7 +7,7 @@ pub use restore::RestoreError;
 
 use super::{
     BackupError, BackupOptions, BackupProgress, LED_WITHIN, RESPONSE_TIMEOUT, SnapshotError,
-    failed, log_failover, pace, progress::Observer, starts_with, target::AsyncTarget,
+    failed, pace, progress::Observer, starts_with, target::AsyncTarget,
 };
 use crate::{Client, SessionError, SessionOptions};
 use bytes::Bytes;
@@ -207,24 +207,19 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<ShardBackup, BackupError> {
-        self.backup_shards_with_progress(file, options, log_failover)
+        self.write_shards(file, options, &|step| options.progress.report(step))
             .await
     }
 
-    /// Like [`backup_shards`](Self::backup_shards), but reports each step and each restart to
-    /// `progress`.
-    ///
-    /// # Errors
-    /// [`BackupError`]. An existing file is left in place.
-    pub async fn backup_shards_with_progress(
+    pub(super) async fn write_shards(
         &self,
         file: &Path,
         options: &BackupOptions,
-        progress: impl Fn(BackupProgress<'_>) + Send + Sync,
+        progress: Observer<'_>,
     ) -> Result<ShardBackup, BackupError> {
         progress(BackupProgress::AwaitingLeader);
         self.require_shards().await?;
-        let target = with_cuts(&progress, || self.copy_cut(file, options, &progress)).await?;
+        let target = with_cuts(progress, || self.copy_cut(file, options, progress)).await?;
         progress(BackupProgress::Verifying);
         let finished = target.with(|target| {
             let backup = target.read_back(ShardBackup::verify_open)?;

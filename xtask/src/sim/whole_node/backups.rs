@@ -56,27 +56,27 @@ impl BackupCommand {
     pub(super) async fn run(
         &self,
         operator: &Client,
-        progress: impl Fn(BackupProgress<'_>) + Send + Sync,
+        progress: impl Fn(BackupProgress<'_>) + Send + Sync + 'static,
     ) -> Result<BackupFile, BackupError> {
-        let (path, options) = (&self.path, &self.options);
-        let progress = |step: BackupProgress<'_>| {
+        let progress = move |step: BackupProgress<'_>| {
             if let BackupProgress::SourceFailed(..) | BackupProgress::CutLost = step {
                 tracing::warn!("backup: {step}");
             }
             progress(step);
         };
+        let (path, options) = (&self.path, &self.options.clone().with_progress(progress));
         match self.group {
             _ if self.has_shards => {
-                let taken = operator.backup_shards_with_progress(path, options, progress);
+                let taken = operator.backup_shards(path, options);
                 taken.await.map(BackupFile::Shards)
             }
             Some(group) => {
                 let client = operator.group(group);
-                let taken = client.backup_with_progress(path, options, progress).await;
+                let taken = client.backup(path, options).await;
                 taken.map(|backup| BackupFile::Log(group, backup))
             }
             None => {
-                let taken = operator.backup_groups_with_progress(path, options, progress);
+                let taken = operator.backup_groups(path, options);
                 taken.await.map(BackupFile::Groups)
             }
         }
