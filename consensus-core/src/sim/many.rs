@@ -1,11 +1,11 @@
 //! Runs over many seeds as one test.
 
 use super::{
-    Operated, Outcome, Settings, Workload, replay, run, run::draw_options, run_operated,
-    run_readmitted, run_with,
+    OperatorTasks, Outcome, RunOptions, RunReport, Settings, replay, run, run::draw_options,
+    run_with, simulate,
 };
 use crate::{Algorithm, Members, NodeId};
-use alloc::{boxed::Box, format, string::String, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::{any::type_name, ops::Range};
 use std::println;
 
@@ -38,103 +38,53 @@ pub fn hold<A: Algorithm>(
     sum
 }
 
-/// Runs `seeds` with an operator who replaces nodes: see [`run_operated`]. Even seeds call
-/// `prepare` to enable quiescence, and pass `true` to `adjust`.
+/// [Simulates](simulate) each of `seeds` with the options that `options` returns for it, as one test.
+/// Returns and prints the sum of the reports.
 ///
 /// # Panics
-/// On a violation. Also unless additions, removals and transfers each occurred more than once per
-/// three seeds.
-pub fn hold_operated<A: Algorithm>(
-    seeds: Range<u64>,
-    adjust: &dyn Fn(&mut A::Options, bool),
-    prepare: fn(&mut A),
-) {
-    let (mut sum, wanted) = (Operated::default(), (seeds.end - seeds.start) / 3);
-    for seed in seeds {
-        let may_rest = seed.is_multiple_of(2);
-        let adjust = |options: &mut A::Options| adjust(options, may_rest);
-        let prepare = may_rest.then_some(prepare);
-        let (outcome, operated) = run_operated::<A>(seed, &Settings::default(), &adjust, prepare);
-        if let Some(violation) = outcome.violation {
-            let (name, drawn) = (name_of::<A>(), outcome.drawn);
-            let prepare = if may_rest { "Some(prepare)" } else { "None" };
-            panic!(
-                "seed {seed}: {violation}\n{drawn}\nreplay with the `adjust` and `prepare` of this test: \
-                 run_operated::<{name}>({seed}, &Settings::default(), &|options| adjust(options, {may_rest}), {prepare})"
-            );
-        }
-        sum.added += operated.added;
-        sum.removed += operated.removed;
-        sum.transferred += operated.transferred;
-    }
-    println!("{sum:?}");
-    let least = sum.added.min(sum.removed).min(sum.transferred);
-    assert!(least > wanted, "the operator has done little: {sum:?}");
-}
-
-/// Runs `seeds` in which nodes lose their disks and are readmitted: see [`run_readmitted`].
-/// Quiescence is as in [`hold_operated`].
-///
-/// # Panics
-/// On a violation. Also unless more than one node per three seeds was readmitted.
-pub fn hold_readmitted<A: Algorithm>(
-    seeds: Range<u64>,
-    adjust: &dyn Fn(&mut A::Options, bool),
-    prepare: fn(&mut A),
-    workload: fn() -> Option<Box<dyn Workload>>,
-) {
-    // Long enough to lose several disks in turn.
-    let settings = Settings {
-        operations: 600,
-        ..Settings::default()
-    };
-    let (mut readmitted, wanted) = (0, (seeds.end - seeds.start) / 3);
-    for seed in seeds {
-        let may_rest = seed.is_multiple_of(2);
-        let adjust = |options: &mut A::Options| adjust(options, may_rest);
-        let prepare = may_rest.then_some(prepare);
-        let (outcome, operated) =
-            run_readmitted::<A>(seed, &settings, &adjust, prepare, workload());
-        if let Some(violation) = outcome.violation {
-            let (drawn, next) = (outcome.drawn, seed + 1);
-            panic!("seed {seed}: {violation}\n{drawn}\nreplay with the seeds {seed}..{next}");
-        }
-        readmitted += operated.readmitted;
-    }
-    println!("{readmitted} nodes were readmitted");
-    assert!(
-        readmitted > wanted,
-        "only {readmitted} nodes were readmitted"
-    );
-}
-
-/// Runs `seeds` with `run`, a call of [`run_with_operator`](super::run_with_operator) or of
-/// [`run_groups_with_operator`](super::run_groups_with_operator). Returns what the operators did.
-///
-/// # Panics
-/// On the first violation. Also if more than one seed in ten lost its quorum, and so did not test
-/// recovery.
-pub fn hold_with_operator(
+/// On the first violation, with its seed. Also if the seeds have tested too little: an operator who
+/// only replaces nodes or disks must complete each procedure more than once per three seeds, and
+/// with [all tasks](OperatorTasks::All) at most one seed in ten may lose its quorum.
+pub fn simulate_seeds<'a, A: Algorithm + 'a>(
     seeds: impl IntoIterator<Item = u64>,
-    run: impl Fn(u64) -> (Outcome, Operated),
-) -> Operated {
-    let (mut sum, mut count) = (Operated::default(), 0);
-    for seed in seeds {
-        let (outcome, operated) = run(seed);
-        if let Some(violation) = outcome.violation {
+    options: impl Fn(u64) -> RunOptions<'a, A>,
+) -> RunReport {
+    check_reports(&mut seeds.into_iter().map(|seed| {
+        let options = options(seed);
+        (options.operator, simulate(seed, options))
+    }))
+}
+
+/// The assertions of [`simulate_seeds`].
+pub(super) fn check_reports(
+    reports: &mut dyn Iterator<Item = (Option<OperatorTasks>, RunReport)>,
+) -> RunReport {
+    let (mut sum, mut all_tasks) = (RunReport::default(), Vec::new());
+    for (tasks, RunReport { outcome, operated }) in reports {
+        if let Some(violation) = &outcome.violation {
+            let (seed, drawn) = (outcome.seed, &outcome.drawn);
             panic!(
-                "seed {seed}, with an operator: {violation}\n{}",
-                outcome.drawn
+                "seed {seed}: {violation}\n{drawn}\nreplay with the seeds {seed}..{}",
+                seed.saturating_add(1)
             );
         }
-        sum.add(&operated);
-        count += 1;
+        sum.outcome.add(&outcome);
+        sum.operated.add(&operated);
+        all_tasks.push(tasks);
     }
-    println!("{count} seeds: {sum:?}");
-    assert!(
-        10 * sum.quorum_lost <= count,
-        "many seeds owed no progress: {sum:?}"
-    );
+    let (count, done) = (all_tasks.len() as u64, &sum.operated);
+    println!("{count} seeds: {:?}, {done:?}", sum.outcome.checks);
+    all_tasks.dedup();
+    for tasks in all_tasks.into_iter().flatten() {
+        let is_enough = match tasks {
+            OperatorTasks::All => 10 * done.quorum_lost <= count,
+            OperatorTasks::ReplaceNodes => {
+                done.added.min(done.removed).min(done.transferred) > count / 3
+            }
+            OperatorTasks::ReplaceDisks => done.readmitted > count / 3,
+        };
+        assert!(is_enough, "{count} seeds have tested too little: {done:?}");
+    }
     sum
 }
 

@@ -1,12 +1,14 @@
 //! The deterministic simulator: N nodes of any [`Algorithm`](crate::Algorithm) on one thread, in
 //! virtual time. One seed decides everything, the rates of faults included. Feature `sim`.
 //!
-//! [`run`] runs one seed with its two phases and checks the result. [`World`] is the cluster that it runs.
-//! [`run_machine`] tests an application's own state machine, and [`run_groups`] several groups on the same machines.
-//! [`run_with_operator`] changes members and replaces disks during a run.
+//! [`simulate`] runs one seed and checks the result, and [`simulate_seeds`] runs many as a test. Their
+//! [`RunOptions`] add groups, an operator or an observer; [`run`], [`run_with`] and [`hold`] are
+//! shorthands for runs without those. [`MachineTest`] tests an application's own state machine.
+//! [`World`] is the simulated cluster.
 
 pub mod bare;
 mod chance;
+mod compat;
 mod disk;
 mod faults;
 mod groups;
@@ -20,6 +22,7 @@ mod minimise;
 mod network;
 mod operated;
 mod operator;
+mod options;
 mod phases;
 mod process;
 mod run;
@@ -32,22 +35,23 @@ mod workload;
 mod world;
 
 pub use chance::{Chance, TraceHash};
+#[allow(deprecated)]
+pub use compat::{
+    OperatorRun, hold_operated, hold_readmitted, hold_with_operator, run_groups,
+    run_groups_with_operator, run_hosted, run_operated, run_readmitted, run_watched,
+    run_with_operator,
+};
 pub use disk::Keep;
 pub use faults::KINDS;
-pub use groups::run_groups;
 pub use list_append::ListAppend;
 pub use machine::{MachineTest, run_machine};
-pub use many::{
-    first_violation, hold, hold_operated, hold_readmitted, hold_with_operator, repeats,
-};
+pub use many::{first_violation, hold, repeats, simulate_seeds};
 pub use may_crash::may_crash;
 pub use minimise::{Minimal, minimise, replay};
 pub use network::NetworkConfig;
-pub use operated::{
-    OperatorRun, run_groups_with_operator, run_operated, run_readmitted, run_with_operator,
-};
 pub use operator::Operated;
-pub use run::{Outcome, Settings, run, run_hosted, run_watched, run_with};
+pub use options::{OperatorTasks, RunOptions, RunReport, simulate};
+pub use run::{Outcome, Settings, run, run_with};
 pub use trace::{TraceEvent, What, name, node};
 pub use transfers::Transfers;
 pub use workload::{KeyValue, Workload};

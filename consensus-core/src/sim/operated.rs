@@ -2,157 +2,29 @@
 
 use super::{
     chance::Chance,
-    groups::run_hosts,
-    operator::{Duties, NodeKind, Operated, Operator},
+    operator::{Duties, NodeKind, Operator},
+    options::OperatorTasks,
     phases::Clients,
-    run::{Outcome, Settings, run_subject},
-    subject::{Subject, Typed, WorldPlan},
-    workload::Workload,
+    run::Settings,
+    subject::{Subject, WorldPlan},
     world::{AnyWorld, BootstrapDisks, DriverBug, Identities, purpose},
 };
-use crate::{Algorithm, Contract, fault::FaultKind};
+use crate::{Contract, fault::FaultKind};
 use alloc::{boxed::Box, string::String, vec::Vec};
-use core::{fmt, time::Duration};
+use core::time::Duration;
 
 const MILLI: u64 = 1_000_000;
 /// The longest mean interval between operations, over all clients.
 const SLOWEST_PACE: u64 = 60 * MILLI;
 
-type Adjust<'a, O> = &'a dyn Fn(&mut O);
-
-/// A test's customizations of a run with an operator. The default changes nothing.
-#[non_exhaustive]
-pub struct OperatorRun<'a, A: Algorithm> {
-    /// Changes the options that the seed has drawn, for the cluster and for each node.
-    pub adjust: Option<Adjust<'a, A::Options>>,
-    /// Is called with each protocol before its start, for example to plant a bug.
-    pub prepare: Option<fn(&mut A)>,
-    /// Replaces the workload of the algorithm's contract.
-    pub workload: Option<Box<dyn Workload>>,
-    /// A planted bug of the driver.
-    pub planted: Option<DriverBug>,
-}
-
-impl<A: Algorithm> Default for OperatorRun<'_, A> {
-    fn default() -> Self {
-        Self {
-            adjust: None,
-            prepare: None,
-            workload: None,
-            planted: None,
-        }
-    }
-}
-
-impl<A: Algorithm> fmt::Debug for OperatorRun<'_, A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("OperatorRun");
-        shown
-            .field("planted", &self.planted)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Runs one seed of a replicated log, or of shards, while an operator works on the cluster.
-///
-/// The cluster starts with 1 to 7 members whose options differ. The operator adds, promotes,
-/// demotes and removes nodes, transfers leadership, keeps nodes down, and takes and restores
-/// backups. With the fault `wipe` it also destroys disks, several at a time, and readmits their
-/// nodes.
-///
-/// When the faults stop, a quorum of the members runs. It has to serve the clients, and every
-/// running member has to catch up. [`Outcome::nodes`] counts all nodes, members or not.
-#[must_use]
-pub fn run_with_operator<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    run: OperatorRun<'_, A>,
-) -> (Outcome, Operated) {
-    let mut subject = Typed::<A>::new(run.adjust.unwrap_or(&|_| {}));
-    subject.plant = run.prepare;
-    let operation = Operation::mixed(settings, run.planted);
-    run_subject(
-        seed,
-        &shortened(settings),
-        &mut subject,
-        run.workload,
-        Some(&operation),
-    )
-}
-
-/// As [`run_with_operator`] for the hosts of [`run_groups`](super::run_groups). Each group has its
-/// own members and its own operator; a machine loses its disk in all groups. The groups always have
-/// the workload of their contract.
-#[must_use]
-pub fn run_groups_with_operator<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    groups: u16,
-    run: OperatorRun<'_, A>,
-) -> (Outcome, Operated) {
-    let mut subject = Typed::<A>::new(run.adjust.unwrap_or(&|_| {}));
-    subject.plant = run.prepare;
-    let operation = Operation::mixed(settings, run.planted);
-    run_hosts(
-        seed,
-        &shortened(settings),
-        groups,
-        &mut subject,
-        Some(&operation),
-    )
-}
-
 /// The operator keeps nodes down, so a seed with many faults may serve few clients. Its safety phase
 /// ends when the operations would have been served at the slowest pace.
-fn shortened(settings: &Settings) -> Settings {
+pub(super) fn shortened(settings: &Settings) -> Settings {
     let paced = Duration::from_nanos(settings.operations.saturating_mul(SLOWEST_PACE));
     Settings {
         safety: settings.safety.min(paced.max(Duration::from_secs(1))),
         ..settings.clone()
     }
-}
-
-/// Like [`run_with`](super::run_with), with an operator who only replaces nodes: adds blank nodes,
-/// removes others, and transfers leadership to named nodes. [`Outcome::nodes`] counts all nodes.
-/// With `prepare`, nodes may quiesce as in [`run_hosted`](super::run_hosted).
-#[must_use]
-pub fn run_operated<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    adjust: &dyn Fn(&mut A::Options),
-    prepare: Option<fn(&mut A)>,
-) -> (Outcome, Operated) {
-    let mut subject = Typed::<A>::new(adjust);
-    subject.prepare = prepare;
-    run_subject(
-        seed,
-        settings,
-        &mut subject,
-        None,
-        Some(&Operation::only(true, false)),
-    )
-}
-
-/// Like [`run_with`](super::run_with), with an operator who only [readmits](Algorithm::READMITS)
-/// nodes: one at a time loses its disk, and returns under its node ID with an empty one. With
-/// `prepare`, nodes may quiesce as in [`run_hosted`](super::run_hosted).
-#[must_use]
-pub fn run_readmitted<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    adjust: &dyn Fn(&mut A::Options),
-    prepare: Option<fn(&mut A)>,
-    workload: Option<Box<dyn Workload>>,
-) -> (Outcome, Operated) {
-    let mut subject = Typed::<A>::new(adjust);
-    subject.prepare = prepare;
-    run_subject(
-        seed,
-        settings,
-        &mut subject,
-        workload,
-        Some(&Operation::only(false, true)),
-    )
 }
 
 /// The operator's part of a run's configuration.
@@ -162,28 +34,20 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    fn mixed(settings: &Settings, planted: Option<DriverBug>) -> Self {
-        Self {
-            duties: Duties {
-                changes_members: true,
-                loses_disks: settings.faults.contains(&FaultKind::Wipe),
-                holds_nodes: settings.faults.contains(&FaultKind::Kill),
-                mixes: true,
-            },
-            planted,
-        }
-    }
-
-    const fn only(changes_members: bool, loses_disks: bool) -> Self {
-        Self {
-            duties: Duties {
-                changes_members,
-                loses_disks,
-                holds_nodes: false,
-                mixes: false,
-            },
-            planted: None,
-        }
+    pub(super) fn new(
+        tasks: OperatorTasks,
+        settings: &Settings,
+        planted: Option<DriverBug>,
+    ) -> Self {
+        let mixes = tasks == OperatorTasks::All;
+        let injects = |kind| mixes && settings.faults.contains(&kind);
+        let duties = Duties {
+            changes_members: tasks != OperatorTasks::ReplaceDisks,
+            loses_disks: tasks == OperatorTasks::ReplaceDisks || injects(FaultKind::Wipe),
+            holds_nodes: injects(FaultKind::Kill),
+            mixes,
+        };
+        Self { duties, planted }
     }
 
     /// The numbers of initial members and of all nodes. `usual` is that of a run without an operator.

@@ -7,12 +7,13 @@ use super::{
     network::NetworkConfig,
     operated::Operation,
     operator::{Operated, Operator},
+    options::{RunOptions, simulate},
     phases::{Clients, Phases},
-    subject::{Subject, Typed, WorldPlan},
+    subject::{Subject, WorldPlan},
     trace::TraceEvent,
     transfers::Transfers,
     workload::{KeyValue, Workload},
-    world::{AnyWorld, Watch, WorldConfig, purpose},
+    world::{AnyWorld, WorldConfig, purpose},
 };
 use crate::{
     Algorithm, Contract, Members, NodeId, QuorumError, Violation,
@@ -87,7 +88,7 @@ pub struct Outcome {
     pub trace: Vec<TraceEvent>,
 }
 
-/// Runs one seed with the workload of the algorithm's contract.
+/// Shorthand for [`simulate`] without further options.
 ///
 /// A panic of the protocol is a violation of the property `panic`.
 #[must_use]
@@ -104,39 +105,9 @@ pub fn run_with<A: Algorithm>(
     adjust: &dyn Fn(&mut A::Options),
     workload: Option<Box<dyn Workload>>,
 ) -> Outcome {
-    run_watched::<A>(seed, settings, adjust, workload, None)
-}
-
-/// As [`run_with`], with a function that observes every step.
-#[must_use]
-pub fn run_watched<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    adjust: &dyn Fn(&mut A::Options),
-    workload: Option<Box<dyn Workload>>,
-    watch: Option<Watch<A>>,
-) -> Outcome {
-    let mut subject = Typed::new(adjust);
-    subject.watch = watch;
-    run_subject(seed, settings, &mut subject, workload, None).0
-}
-
-/// Like [`run_watched`], on hosts that meet the requirements of [`Protocol::may_rest`]. `prepare`
-/// is called with each protocol before its start, and enables quiescence.
-///
-/// [`Protocol::may_rest`]: crate::Protocol::may_rest
-#[must_use]
-pub fn run_hosted<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    adjust: &dyn Fn(&mut A::Options),
-    prepare: fn(&mut A),
-    workload: Option<Box<dyn Workload>>,
-    watch: Option<Watch<A>>,
-) -> Outcome {
-    let mut subject = Typed::new(adjust);
-    (subject.prepare, subject.watch) = (Some(prepare), watch);
-    run_subject(seed, settings, &mut subject, workload, None).0
+    let mut options = RunOptions::<A>::new(settings).with_adjustment(adjust);
+    options.workload = workload;
+    simulate(seed, options).outcome
 }
 
 /// Runs one seed. With `operation`, the run has an operator.

@@ -3,9 +3,10 @@
 
 use super::{
     chance::Chance,
+    options::MakeWatch,
     process::Serves,
     run::draw_options,
-    world::{AnyWorld, Hooked, Watch, World, WorldConfig},
+    world::{AnyWorld, Hooked, World, WorldConfig},
 };
 use crate::{Algorithm, Contract, GroupId, Members, Timeouts, fault::FaultKind};
 use alloc::{boxed::Box, format, string::String, vec::Vec};
@@ -72,10 +73,8 @@ pub(super) struct Typed<'a, A: Algorithm> {
     pub(super) prepare: Option<fn(&mut A)>,
     /// Is called with each protocol before its start, without liveness probes.
     pub(super) plant: Option<fn(&mut A)>,
-    /// Observes the only world of a run.
-    pub(super) watch: Option<Watch<A>>,
     /// Returns the observer of a group's world.
-    pub(super) watch_group: Option<&'a dyn Fn(GroupId) -> Watch<A>>,
+    pub(super) watch: Option<MakeWatch<'a, A>>,
 }
 
 impl<'a, A: Algorithm> Typed<'a, A> {
@@ -87,7 +86,6 @@ impl<'a, A: Algorithm> Typed<'a, A> {
             prepare: None,
             plant: None,
             watch: None,
-            watch_group: None,
         }
     }
 }
@@ -145,10 +143,8 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
         }
         let mut world = Box::new(Hooked::new(world));
         world.hooks.serves = self.serves.take();
-        world.hooks.watch = match (plan.group, self.watch_group) {
-            (Some(group), Some(watch)) => Some(watch(group)),
-            _ => self.watch.take(),
-        };
+        let group = plan.group.unwrap_or_default();
+        world.hooks.watch = self.watch.as_mut().map(|watch| watch(group));
         Ok(world)
     }
 }

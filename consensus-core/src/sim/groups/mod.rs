@@ -17,42 +17,19 @@ use super::{
         Outcome, Settings, describe, draw_clients, draw_faults, draw_nodes, draw_world,
         first_nodes, refuse, set_up, violation_of,
     },
-    subject::{Subject, Typed, WorldPlan},
+    subject::{Subject, WorldPlan},
     trace::{TraceEvent, What},
     workload::KeyValue,
-    world::{AnyWorld, Environment, Step, Watch, purpose},
+    world::{AnyWorld, Environment, Step, purpose},
 };
-use crate::{Algorithm, Contract, GroupId, NodeId, Time, Violation, fault::FaultKind};
+use crate::{Contract, GroupId, NodeId, Time, Violation, fault::FaultKind};
 use alloc::{boxed::Box, collections::VecDeque, format, vec::Vec};
 use core::{hash::Hasher as _, mem};
 use machine_state::MachineState;
 use shared_log::SharedLog;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Runs one seed with `groups` replicated logs, each of which has a replica on every machine.
-///
-/// The replicas on a machine crash, pause and restart together, and share a clock and links. They
-/// also share one log: a sync for one covers the others' earlier writes, and a crash leaves a
-/// prefix of all writes. The machines exchange one liveness probe for all groups, and an idle group
-/// [quiesces](crate::Protocol::may_rest).
-///
-/// The [operations](Settings::operations) are divided among the groups, and each history is checked
-/// separately. A violation names its group. `adjust` changes the options that the seed has drawn,
-/// and `watch` returns the observer of a group's steps.
-#[must_use]
-pub fn run_groups<A: Algorithm>(
-    seed: u64,
-    settings: &Settings,
-    groups: u16,
-    adjust: &dyn Fn(&mut A::Options),
-    watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
-) -> Outcome {
-    let mut subject = Typed::new(adjust);
-    subject.watch_group = watch;
-    run_hosts(seed, settings, groups, &mut subject, None).0
-}
-
-/// As [`run_groups`]. With `operation`, each group has an operator.
+/// Runs one seed with `groups` replicated logs. With `operation`, each group has an operator.
 pub(super) fn run_hosts(
     seed: u64,
     settings: &Settings,

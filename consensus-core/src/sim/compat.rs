@@ -1,0 +1,245 @@
+//! The released entry points that [`simulate`] and [`simulate_seeds`] replace.
+#![allow(deprecated)]
+
+use super::{
+    DriverBug, Operated, OperatorTasks, Outcome, RunOptions, RunReport, Settings, Watch, Workload,
+    many::check_reports, simulate, simulate_seeds,
+};
+use crate::{Algorithm, GroupId};
+use alloc::boxed::Box;
+use core::{fmt, ops::Range};
+
+type Adjust<'a, O> = &'a dyn Fn(&mut O);
+
+/// A test's customizations of a run with an operator. The default changes nothing.
+#[non_exhaustive]
+#[deprecated(note = "use `RunOptions`")]
+pub struct OperatorRun<'a, A: Algorithm> {
+    /// Changes the options that the seed has drawn, for the cluster and for each node.
+    pub adjust: Option<Adjust<'a, A::Options>>,
+    /// Is called with each protocol before its start, for example to plant a bug.
+    pub prepare: Option<fn(&mut A)>,
+    /// Replaces the workload of the algorithm's contract.
+    pub workload: Option<Box<dyn Workload>>,
+    /// A planted bug of the driver.
+    pub planted: Option<DriverBug>,
+}
+
+impl<A: Algorithm> Default for OperatorRun<'_, A> {
+    fn default() -> Self {
+        Self {
+            adjust: None,
+            prepare: None,
+            workload: None,
+            planted: None,
+        }
+    }
+}
+
+impl<A: Algorithm> fmt::Debug for OperatorRun<'_, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown = f.debug_struct("OperatorRun");
+        shown
+            .field("planted", &self.planted)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'a, A: Algorithm> OperatorRun<'a, A> {
+    fn into_options(self, settings: &Settings) -> RunOptions<'a, A> {
+        let mut options = convert(
+            settings,
+            self.adjust.unwrap_or(&|_| {}),
+            None,
+            self.workload,
+        );
+        (options.prepare, options.driver_bug) = (self.prepare, self.planted);
+        options.with_operator(OperatorTasks::All)
+    }
+}
+
+fn convert<'a, A: Algorithm>(
+    settings: &Settings,
+    adjust: impl Fn(&mut A::Options) + 'a,
+    quiescence: Option<fn(&mut A)>,
+    workload: Option<Box<dyn Workload>>,
+) -> RunOptions<'a, A> {
+    let mut options = RunOptions::new(settings).with_adjustment(adjust);
+    (options.quiescence, options.workload) = (quiescence, workload);
+    options
+}
+
+fn watched<'a, A: Algorithm + 'a>(
+    options: RunOptions<'a, A>,
+    mut watch: Option<Watch<A>>,
+) -> RunOptions<'a, A> {
+    match watch {
+        Some(_) => options.with_watch(move |_| watch.take().expect("the run has one group")),
+        None => options,
+    }
+}
+
+fn split(report: RunReport) -> (Outcome, Operated) {
+    (report.outcome, report.operated)
+}
+
+/// [`simulate`] with [`RunOptions::with_watch`].
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_watched<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    adjust: &dyn Fn(&mut A::Options),
+    workload: Option<Box<dyn Workload>>,
+    watch: Option<Watch<A>>,
+) -> Outcome {
+    let options = convert(settings, adjust, None, workload);
+    simulate(seed, watched(options, watch)).outcome
+}
+
+/// [`simulate`] with [`RunOptions::with_quiescence`].
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_hosted<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    adjust: &dyn Fn(&mut A::Options),
+    prepare: fn(&mut A),
+    workload: Option<Box<dyn Workload>>,
+    watch: Option<Watch<A>>,
+) -> Outcome {
+    let options = convert(settings, adjust, Some(prepare), workload);
+    simulate(seed, watched(options, watch)).outcome
+}
+
+/// [`simulate`] with [`RunOptions::with_groups`].
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_groups<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    groups: u16,
+    adjust: &dyn Fn(&mut A::Options),
+    watch: Option<&dyn Fn(GroupId) -> Watch<A>>,
+) -> Outcome {
+    let mut options = convert::<A>(settings, adjust, None, None).with_groups(groups);
+    if let Some(watch) = watch {
+        options = options.with_watch(watch);
+    }
+    simulate(seed, options).outcome
+}
+
+/// [`simulate`] with [`OperatorTasks::All`].
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_with_operator<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    run: OperatorRun<'_, A>,
+) -> (Outcome, Operated) {
+    split(simulate(seed, run.into_options(settings)))
+}
+
+/// [`simulate`] with [`OperatorTasks::All`] and [`RunOptions::with_groups`]. Ignores the workload.
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_groups_with_operator<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    groups: u16,
+    run: OperatorRun<'_, A>,
+) -> (Outcome, Operated) {
+    let mut options = run.into_options(settings).with_groups(groups);
+    options.workload = None;
+    split(simulate(seed, options))
+}
+
+/// [`simulate`] with [`OperatorTasks::ReplaceNodes`]. `prepare` enables quiescence.
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_operated<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    adjust: &dyn Fn(&mut A::Options),
+    prepare: Option<fn(&mut A)>,
+) -> (Outcome, Operated) {
+    let options = convert(settings, adjust, prepare, None);
+    split(simulate(
+        seed,
+        options.with_operator(OperatorTasks::ReplaceNodes),
+    ))
+}
+
+/// [`simulate`] with [`OperatorTasks::ReplaceDisks`]. `prepare` enables quiescence.
+#[must_use]
+#[deprecated(note = "use `simulate`")]
+pub fn run_readmitted<A: Algorithm>(
+    seed: u64,
+    settings: &Settings,
+    adjust: &dyn Fn(&mut A::Options),
+    prepare: Option<fn(&mut A)>,
+    workload: Option<Box<dyn Workload>>,
+) -> (Outcome, Operated) {
+    let options = convert(settings, adjust, prepare, workload);
+    split(simulate(
+        seed,
+        options.with_operator(OperatorTasks::ReplaceDisks),
+    ))
+}
+
+/// [`simulate_seeds`] with [`OperatorTasks::ReplaceNodes`]. Even seeds call `prepare` to enable
+/// quiescence, and pass `true` to `adjust`.
+///
+/// # Panics
+/// As [`simulate_seeds`].
+#[deprecated(note = "use `simulate_seeds`")]
+pub fn hold_operated<A: Algorithm>(
+    seeds: Range<u64>,
+    adjust: &dyn Fn(&mut A::Options, bool),
+    prepare: fn(&mut A),
+) {
+    let settings = Settings::default();
+    simulate_seeds(seeds, |seed| {
+        let quiesces = seed.is_multiple_of(2);
+        let adjust = move |options: &mut A::Options| adjust(options, quiesces);
+        convert(&settings, adjust, quiesces.then_some(prepare), None)
+            .with_operator(OperatorTasks::ReplaceNodes)
+    });
+}
+
+/// [`simulate_seeds`] with [`OperatorTasks::ReplaceDisks`]. Even seeds call `prepare` to enable
+/// quiescence, and pass `true` to `adjust`.
+///
+/// # Panics
+/// As [`simulate_seeds`].
+#[deprecated(note = "use `simulate_seeds`")]
+pub fn hold_readmitted<A: Algorithm>(
+    seeds: Range<u64>,
+    adjust: &dyn Fn(&mut A::Options, bool),
+    prepare: fn(&mut A),
+    workload: fn() -> Option<Box<dyn Workload>>,
+) {
+    let settings = Settings {
+        operations: 600,
+        ..Settings::default()
+    };
+    simulate_seeds(seeds, |seed| {
+        let quiesces = seed.is_multiple_of(2);
+        let adjust = move |options: &mut A::Options| adjust(options, quiesces);
+        convert(&settings, adjust, quiesces.then_some(prepare), workload())
+            .with_operator(OperatorTasks::ReplaceDisks)
+    });
+}
+
+/// [`simulate_seeds`] with [`OperatorTasks::All`], for a function that runs a seed itself.
+///
+/// # Panics
+/// As [`simulate_seeds`].
+#[deprecated(note = "use `simulate_seeds`")]
+pub fn hold_with_operator(
+    seeds: impl IntoIterator<Item = u64>,
+    run: impl Fn(u64) -> (Outcome, Operated),
+) -> Operated {
+    let report = |(outcome, operated)| (Some(OperatorTasks::All), RunReport { outcome, operated });
+    check_reports(&mut seeds.into_iter().map(run).map(report)).operated
+}

@@ -1,0 +1,191 @@
+//! The entry point of every seeded run, and its options.
+
+use super::{
+    DriverBug, Operated, Outcome, Settings, Watch, Workload,
+    groups::run_hosts,
+    operated::{Operation, shortened},
+    run::{refuse, run_subject},
+    subject::Typed,
+};
+use crate::{Algorithm, GroupId};
+use alloc::boxed::Box;
+use core::fmt;
+
+type Adjustment<'a, O> = Box<dyn Fn(&mut O) + 'a>;
+pub(super) type MakeWatch<'a, A> = Box<dyn FnMut(GroupId) -> Watch<A> + 'a>;
+
+/// The work of an operator during a run. [`Outcome::nodes`] then counts all nodes, members or not.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum OperatorTasks {
+    /// The cluster starts with 1 to 7 members whose options differ. The operator adds, promotes,
+    /// demotes and removes nodes, transfers leadership, keeps nodes down, and takes and restores
+    /// backups. With the fault `wipe` it also destroys disks, several at a time, and readmits their
+    /// nodes.
+    ///
+    /// When the faults stop, a quorum of the members runs. It has to serve the clients, and every
+    /// running member has to catch up.
+    All,
+    /// Adds blank nodes, removes others, and transfers leadership to named nodes.
+    ReplaceNodes,
+    /// One node at a time loses its disk, and is [readmitted](Algorithm::READMITS) with an empty one.
+    ReplaceDisks,
+}
+
+/// Options of [`simulate`].
+#[must_use]
+#[non_exhaustive]
+pub struct RunOptions<'a, A: Algorithm> {
+    settings: Settings,
+    adjust: Adjustment<'a, A::Options>,
+    groups: Option<u16>,
+    watch: Option<MakeWatch<'a, A>>,
+    pub(super) workload: Option<Box<dyn Workload>>,
+    pub(super) quiescence: Option<fn(&mut A)>,
+    pub(super) prepare: Option<fn(&mut A)>,
+    pub(super) operator: Option<OperatorTasks>,
+    pub(super) driver_bug: Option<DriverBug>,
+}
+
+impl<A: Algorithm> fmt::Debug for RunOptions<'_, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunOptions")
+            .field("settings", &self.settings)
+            .field("groups", &self.groups)
+            .field("operator", &self.operator)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<A: Algorithm> Default for RunOptions<'_, A> {
+    fn default() -> Self {
+        Self::new(&Settings::default())
+    }
+}
+
+impl<'a, A: Algorithm> RunOptions<'a, A> {
+    /// One group with the workload of its contract, and no operator.
+    pub fn new(settings: &Settings) -> Self {
+        Self {
+            settings: settings.clone(),
+            adjust: Box::new(|_| {}),
+            groups: None,
+            watch: None,
+            workload: None,
+            quiescence: None,
+            prepare: None,
+            operator: None,
+            driver_bug: None,
+        }
+    }
+
+    /// Changes the algorithm's options that the seed has drawn, for the cluster and for each node.
+    pub fn with_adjustment(mut self, adjust: impl Fn(&mut A::Options) + 'a) -> Self {
+        self.adjust = Box::new(adjust);
+        self
+    }
+
+    /// Replaces the workload of the algorithm's contract. Not with [groups](Self::with_groups).
+    pub fn with_workload(mut self, workload: Box<dyn Workload>) -> Self {
+        self.workload = Some(workload);
+        self
+    }
+
+    /// Observes every step. `watch` is called once per group, and returns its observer.
+    pub fn with_watch(mut self, watch: impl FnMut(GroupId) -> Watch<A> + 'a) -> Self {
+        self.watch = Some(Box::new(watch));
+        self
+    }
+
+    /// Runs on hosts that meet the requirements of [`may_rest`](crate::Protocol::may_rest). `enable`
+    /// is called with each protocol before its start. Not with [groups](Self::with_groups), which
+    /// always quiesce.
+    pub fn with_quiescence(mut self, enable: fn(&mut A)) -> Self {
+        self.quiescence = Some(enable);
+        self
+    }
+
+    /// Calls `prepare` with each protocol before its start, for example to plant a bug.
+    pub fn with_preparation(mut self, prepare: fn(&mut A)) -> Self {
+        self.prepare = Some(prepare);
+        self
+    }
+
+    /// Runs this many replicated logs, each of which has a replica on every machine.
+    ///
+    /// The replicas on a machine crash, pause and restart together, and share a clock and links. They
+    /// also share one log: a sync for one covers the others' earlier writes, and a crash leaves a
+    /// prefix of all writes. The machines exchange one liveness probe for all groups, and an idle
+    /// group quiesces.
+    ///
+    /// The [operations](Settings::operations) are divided among the groups, and each history is
+    /// checked separately. A violation names its group.
+    pub fn with_groups(mut self, groups: u16) -> Self {
+        self.groups = Some(groups);
+        self
+    }
+
+    /// Lets an operator work on a replicated log or on shards. Each [group](Self::with_groups) has
+    /// its own members and operator, but a machine loses its disk in all groups.
+    pub fn with_operator(mut self, tasks: OperatorTasks) -> Self {
+        self.operator = Some(tasks);
+        self
+    }
+
+    /// Plants a bug of the driver. Needs an [operator](Self::with_operator).
+    pub fn with_driver_bug(mut self, bug: DriverBug) -> Self {
+        self.driver_bug = Some(bug);
+        self
+    }
+
+    /// Why one of the options would have no effect.
+    fn conflict(&self) -> Option<&'static str> {
+        if self.groups.is_some() && (self.workload.is_some() || self.quiescence.is_some()) {
+            return Some("a run with groups draws its own workload and quiescence");
+        }
+        (self.driver_bug.is_some() && self.operator.is_none())
+            .then_some("a bug of the driver needs a run with an operator")
+    }
+}
+
+/// The result of [`simulate`], or the sum over many seeds.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RunReport {
+    /// The counts of the run, and its violation if there is one.
+    pub outcome: Outcome,
+    /// The procedures that the operator has completed.
+    pub operated: Operated,
+}
+
+/// Runs one seed: a phase with faults, a phase in which the cluster has to recover, and the checks.
+///
+/// A panic of the protocol is a violation of the property `panic`, and invalid options are one of
+/// `configuration`.
+#[must_use]
+pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunReport {
+    let conflict = options.conflict();
+    let operation = options
+        .operator
+        .map(|tasks| Operation::new(tasks, &options.settings, options.driver_bug));
+    let settings = match options.operator {
+        Some(OperatorTasks::All) => shortened(&options.settings),
+        _ => options.settings,
+    };
+    let mut subject = Typed::<A>::new(&*options.adjust);
+    (subject.prepare, subject.plant) = (options.quiescence, options.prepare);
+    subject.watch = options.watch;
+    let (subject, operation) = (&mut subject, operation.as_ref());
+    let (outcome, operated) = match (conflict, options.groups) {
+        (Some(conflict), _) => refuse(
+            Outcome {
+                seed,
+                ..Outcome::default()
+            },
+            &conflict,
+        ),
+        (None, Some(groups)) => run_hosts(seed, &settings, groups, subject, operation),
+        (None, None) => run_subject(seed, &settings, subject, options.workload, operation),
+    };
+    RunReport { outcome, operated }
+}
