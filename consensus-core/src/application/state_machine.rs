@@ -95,6 +95,15 @@ pub trait StateMachine {
         None
     }
 
+    /// The name of the application, which data directories and backups record and nodes compare. A
+    /// node does not start on the data of another application, and ignores peers that run one.
+    ///
+    /// The [default](crate::service::CUSTOM_APPLICATION) differs only from the built-in store. A
+    /// service can be given a name in a rolling upgrade; after that the name must not change.
+    fn application_name(&self) -> &'static str {
+        crate::service::CUSTOM_APPLICATION
+    }
+
     /// For a state machine that keeps its state on disk: where the state is, and the owner that
     /// [`set_owner`](Self::set_owner) has stored. A node rejects a state that has another owner.
     fn on_disk(&self) -> Option<OnDisk> {

@@ -262,6 +262,14 @@ where
         self.watch.0.questions.wakes(waker);
     }
 
+    fn application_name(&self) -> &'static str {
+        self.service.machine().application_name()
+    }
+
+    fn configured_limits(&self) -> Option<crate::service::ServiceLimits> {
+        Service::<P>::configured_limits(&self.service)
+    }
+
     fn only_reads(&self, call: &Call) -> bool {
         Service::<P>::only_reads(&self.service, call)
     }

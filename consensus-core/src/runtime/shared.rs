@@ -119,6 +119,10 @@ impl<S: StateMachine> StateMachine for Shared<S> {
         self.state().checksum()
     }
 
+    fn application_name(&self) -> &'static str {
+        self.state().application_name()
+    }
+
     fn on_disk(&self) -> Option<OnDisk> {
         self.state().on_disk()
     }

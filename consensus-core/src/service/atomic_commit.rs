@@ -53,7 +53,10 @@ impl Limits {
     #[must_use]
     pub fn service(&self, node: NodeId, coordinator: Option<NodeId>) -> CommitService {
         let bank = Bank::new(node, self.initial, self.policy, self.checkpoint_every);
-        CommitService::new(coordinator, bank, self.calls_max)
+        CommitService {
+            limits: Some(*self),
+            ..CommitService::new(coordinator, bank, self.calls_max)
+        }
     }
 }
 
@@ -72,6 +75,8 @@ pub struct CommitService {
     operator: OperatorRequests,
     /// The bank's output. Empty between events.
     votes: Votes,
+    /// The limits from which the service was created, if any.
+    limits: Option<Limits>,
 }
 
 impl CommitService {
@@ -85,6 +90,7 @@ impl CommitService {
             blocked: BTreeMap::new(),
             operator: OperatorRequests::new(),
             votes: Votes::new(),
+            limits: None,
         }
     }
 
@@ -169,6 +175,21 @@ impl<P> Service<P> for CommitService
 where
     P: Protocol<Request = Request, Event = Event>,
 {
+    fn application_name(&self) -> &'static str {
+        super::BUILT_IN_APPLICATION
+    }
+
+    fn configured_limits(&self) -> Option<super::ServiceLimits> {
+        self.limits.map(super::ServiceLimits::Commit)
+    }
+
+    fn contract_types() -> Option<super::ContractTypes<P>> {
+        Some(super::ContractTypes::Commit(
+            |request| request,
+            |event| event,
+        ))
+    }
+
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
         if call.sequence == Sequence(0) {
             // Transactions have their own IDs, so there is no session to open.

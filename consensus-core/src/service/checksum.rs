@@ -73,7 +73,7 @@ impl fmt::Debug for Checksum {
 /// SipHash-2-4 with a zero key. The suggested replacement, `DefaultHasher`, may change between
 /// Rust releases, but replicas of different builds must agree.
 #[expect(deprecated)]
-type Sip = core::hash::SipHasher;
+pub(crate) type Sip = core::hash::SipHasher;
 
 /// Accumulates a checksum that is the same on every platform and in every release.
 pub struct Digest<'a> {
@@ -107,7 +107,7 @@ impl Digest<'_> {
         self.check_cancelled()
     }
 
-    fn check_cancelled(&self) -> Result<(), ChecksumError> {
+    pub(crate) fn check_cancelled(&self) -> Result<(), ChecksumError> {
         match (self.is_cancelled)() {
             true => Err(ChecksumError::new("the computation was cancelled")),
             false => Ok(()),

@@ -7,6 +7,7 @@
 
 pub mod atomic_commit;
 pub mod checksum;
+mod description;
 pub mod external;
 mod in_doubt;
 mod manage;
@@ -15,6 +16,9 @@ pub mod replicated_log;
 mod snapshot;
 mod waiting;
 
+pub use description::{BUILT_IN_APPLICATION, CUSTOM_APPLICATION};
+#[doc(hidden)]
+pub use description::{ContractTypes, ServiceLimits};
 pub use manage::{Group, Manage};
 #[doc(hidden)]
 pub use snapshot::Compaction;
@@ -195,6 +199,29 @@ pub trait Service<P: Protocol> {
     /// service's data. A wrapper must forward this. Default: `false`.
     fn forbids_downgrade(&self) -> bool {
         false
+    }
+
+    /// See [`StateMachine::application_name`](crate::StateMachine::application_name). A wrapper must
+    /// forward this.
+    fn application_name(&self) -> &'static str {
+        CUSTOM_APPLICATION
+    }
+
+    /// The service's limits. A node reads those of the algorithm's own service, to learn which ones
+    /// the algorithm's options ask for.
+    #[doc(hidden)]
+    fn configured_limits(&self) -> Option<ServiceLimits> {
+        None
+    }
+
+    /// Lets the simulator check the guarantees of the contract that this service uses.
+    #[doc(hidden)]
+    #[must_use]
+    fn contract_types() -> Option<ContractTypes<P>>
+    where
+        Self: Sized,
+    {
+        None
     }
 
     /// Whether `call` is read-only and needs no disk space on any node. All other calls are

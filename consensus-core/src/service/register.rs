@@ -506,6 +506,21 @@ impl<P> Service<P> for RegisterService
 where
     P: Protocol<Request = Request, Event = Event>,
 {
+    fn application_name(&self) -> &'static str {
+        super::BUILT_IN_APPLICATION
+    }
+
+    fn configured_limits(&self) -> Option<super::ServiceLimits> {
+        Some(super::ServiceLimits::Register(self.limits))
+    }
+
+    fn contract_types() -> Option<super::ContractTypes<P>> {
+        Some(super::ContractTypes::Register(
+            |request| request,
+            |event| event,
+        ))
+    }
+
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
         self.take(call, &mut Sink::of(out, now));
     }

@@ -14,6 +14,8 @@ pub mod session;
 mod stored;
 
 pub use limits::Limits;
+#[doc(hidden)]
+pub use saving::application_of_snapshot;
 
 use super::{
     Answer, Applying, Call, CallId, Chunks, Compaction, Manage, Outbox, Refusal, Service,
@@ -224,6 +226,18 @@ where
     S: StateMachine + 'static,
     P: Protocol<Request = Request, Event = Event>,
 {
+    fn application_name(&self) -> &'static str {
+        self.machine.application_name()
+    }
+
+    fn configured_limits(&self) -> Option<super::ServiceLimits> {
+        Some(super::ServiceLimits::Log(self.limits))
+    }
+
+    fn contract_types() -> Option<super::ContractTypes<P>> {
+        Some(super::ContractTypes::Log(|request| request, |event| event))
+    }
+
     fn only_reads(&self, call: &Call) -> bool {
         let reads = || self.consult(|machine| machine.is_read(&call.body));
         // A query on which the application panics counts as a read; `call` rejects it.

@@ -250,6 +250,10 @@ impl KeyValue {
 }
 
 impl StateMachine for KeyValue {
+    fn application_name(&self) -> &'static str {
+        crate::service::BUILT_IN_APPLICATION
+    }
+
     /// A command that cannot be decoded gets an empty result.
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         self.execute(index, command)

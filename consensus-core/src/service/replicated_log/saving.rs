@@ -8,7 +8,7 @@ use crate::{
     contract::replicated_log::{Manifest, SnapshotId},
     log::growth,
 };
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 
 /// A shorter snapshot interval is the same on all nodes: it implies a state that is written quickly.
@@ -22,6 +22,17 @@ const fn staggered(bytes: usize, node: NodeId) -> usize {
     }
     let sixteenths = node.0.saturating_sub(1) as usize % 5;
     bytes.saturating_add(bytes / 16 * sixteenths)
+}
+
+/// The application name in `head`, the first chunk of a full snapshot. Releases before 0.1.3 wrote
+/// none.
+#[must_use]
+pub fn application_of_snapshot(head: Bytes) -> Option<String> {
+    let input = &mut Decoder::new(head);
+    Index::take(input).ok()?;
+    Sessions::take(input).ok()?;
+    Stored::take(input).ok()?;
+    String::take(input).ok()
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
@@ -113,6 +124,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         let mut stored = Vec::new();
         self.stored
             .put(self.machine.applied(), &self.sessions, &mut stored);
+        // Last, because earlier releases ignore the rest of this chunk.
+        String::from(self.machine.application_name()).put(&mut stored);
         core::iter::once_with(move || {
             let mut head = Vec::new();
             applied.put(&mut head);

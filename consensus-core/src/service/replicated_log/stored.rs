@@ -43,12 +43,8 @@ impl Stored {
     }
 
     /// Appends to a snapshot the index of the last applied command, and the commands whose results
-    /// are lost. Appends nothing for an in-memory state machine, whose snapshots keep the older
-    /// format.
+    /// are lost. The index of an in-memory state machine is zero.
     pub(super) fn put(&self, last: Index, sessions: &Sessions, out: &mut Vec<u8>) {
-        if last == Index::ZERO {
-            return;
-        }
         last.put(out);
         // Omit results that the sessions have evicted, which can no longer be requested.
         let lost = self.lost.iter();
@@ -62,7 +58,8 @@ impl Stored {
         }
     }
 
-    /// Decodes the output of [`put`](Self::put). The index is zero if nothing was written.
+    /// Decodes the output of [`put`](Self::put). Releases before 0.1.3 write nothing for an
+    /// in-memory state machine.
     pub(super) fn take(input: &mut Decoder) -> Result<(Index, Self), &'static str> {
         let mut stored = Self::default();
         if input.remaining() == 0 {

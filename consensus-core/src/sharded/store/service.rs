@@ -123,6 +123,10 @@ fn split<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> Out<'_> {
 }
 
 impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService {
+    fn application_name(&self) -> &'static str {
+        crate::service::BUILT_IN_APPLICATION
+    }
+
     fn joined_with(&mut self, disk: DiskId) {
         self.gateway.joined_with(disk);
     }

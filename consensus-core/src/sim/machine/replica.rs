@@ -84,6 +84,10 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.machine.checksum()
     }
 
+    fn application_name(&self) -> &'static str {
+        self.machine.application_name()
+    }
+
     fn on_disk(&self) -> Option<OnDisk> {
         self.machine.on_disk()
     }

@@ -1,0 +1,54 @@
+//! The information that a service gives its driver about itself.
+
+use crate::{
+    Protocol,
+    contract::{atomic_commit, register, replicated_log},
+};
+use core::fmt;
+
+/// The [application name](crate::StateMachine::application_name) of the key-value stores and the
+/// bank that `consensus-node` runs.
+pub const BUILT_IN_APPLICATION: &str = "built-in";
+
+/// The [application name](crate::StateMachine::application_name) of a user's service that has none
+/// of its own. It matches every name except [`BUILT_IN_APPLICATION`].
+pub const CUSTOM_APPLICATION: &str = "custom";
+
+/// The limits of the service of one contract.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ServiceLimits {
+    /// Of a replicated log.
+    Log(super::replicated_log::Limits),
+    /// Of registers.
+    Register(super::register::Limits),
+    /// Of atomic commit.
+    Commit(super::atomic_commit::Limits),
+}
+
+/// Identity functions, which show to generic code that the requests and events of `P` are those of
+/// a contract.
+#[non_exhaustive]
+pub enum ContractTypes<P: Protocol> {
+    /// [`replicated_log`].
+    Log(
+        fn(&P::Request) -> &replicated_log::Request,
+        fn(&P::Event) -> &replicated_log::Event,
+    ),
+    /// [`register`].
+    Register(
+        fn(&P::Request) -> &register::Request,
+        fn(&P::Event) -> &register::Event,
+    ),
+    /// [`atomic_commit`].
+    Commit(
+        fn(&P::Request) -> &atomic_commit::Request,
+        fn(&P::Event) -> &atomic_commit::Event,
+    ),
+}
+
+impl<P: Protocol> fmt::Debug for ContractTypes<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ContractTypes")
+    }
+}
