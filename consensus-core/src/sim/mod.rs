@@ -12,6 +12,7 @@ mod compat;
 mod disk;
 mod faults;
 mod groups;
+mod guarantees;
 mod list_append;
 mod machine;
 pub mod manual_cluster;

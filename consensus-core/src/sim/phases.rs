@@ -236,6 +236,9 @@ impl<'a> Phases<'a> {
         if self.has_sessions {
             judged.push(("answers", self.check_responses()?));
         }
+        if let Some(guarantees) = &self.world.guarantees {
+            judged.extend(guarantees.verdict()?);
+        }
         judged.push((
             "liveness",
             self.clients.iter().map(|client| client.done).sum(),

@@ -3,6 +3,7 @@
 
 use super::{
     chance::Chance,
+    guarantees::Guarantees,
     options::MakeWatch,
     process::Serves,
     run::draw_options,
@@ -128,6 +129,7 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
         let mut world =
             World::with_initial_members(plan.initial_members, nodes, options, plan.config)?;
         world.env.shares_machines = plan.group.is_some();
+        world.env.guarantees = Some(Guarantees::default());
         world.plant = self.plant;
         if let Some(prepare) = self.prepare {
             world.host(prepare);

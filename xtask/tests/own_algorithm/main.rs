@@ -10,7 +10,7 @@ use bench::{
     harness::LogLoad,
 };
 use libtest_mimic::{Arguments, Failed, Trial};
-use primary_backup::{FORGETS, PrimaryBackup};
+use primary_backup::{DIVERGES, FORGETS, PrimaryBackup};
 use std::{
     env, fs,
     process::{Command, ExitCode},
@@ -31,6 +31,7 @@ impl Registry for Known {
 const COMMANDS: [&str; 5] = ["cluster", "study", "node", "sim", "report"];
 /// Plants a bug into the nodes of a command.
 const FORGETFUL: &str = "PRIMARY_BACKUP_FORGETS";
+const DIVERGENT: &str = "PRIMARY_BACKUP_DIVERGES";
 
 fn main() -> ExitCode {
     if env::args()
@@ -38,6 +39,7 @@ fn main() -> ExitCode {
         .is_some_and(|word| COMMANDS.contains(&word.as_str()))
     {
         FORGETS.store(env::var_os(FORGETFUL).is_some(), Relaxed);
+        DIVERGES.store(env::var_os(DIVERGENT).is_some(), Relaxed);
         return xtask::run::<Known>();
     }
     let tests = [
@@ -54,6 +56,10 @@ fn main() -> ExitCode {
         Trial::test(
             "acknowledged_writes_that_are_lost_fail_the_check",
             acknowledged_writes_that_are_lost_fail_the_check,
+        ),
+        Trial::test(
+            "the_simulator_checks_its_contract",
+            the_simulator_checks_its_contract,
         ),
         Trial::test("its_name_is_listed", its_name_is_listed),
     ];
@@ -93,6 +99,17 @@ fn the_simulator_judges_its_properties() -> Result<(), Failed> {
     assert_eq!(run["violations"], serde_json::json!([]));
     assert!(run["checks"]["one_sequence"].as_u64() > Some(1_000));
     assert!(run["checks"]["linearizability"].as_u64() > Some(0), "{run}");
+    Ok(())
+}
+
+fn the_simulator_checks_its_contract() -> Result<(), Failed> {
+    let output = Command::new(env::current_exe()?)
+        .args(["sim", "--algorithm", "primarybackup", "--seeds", "3"])
+        .env(DIVERGENT, "1")
+        .output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("violated: contract_agreement"), "{stderr}");
     Ok(())
 }
 

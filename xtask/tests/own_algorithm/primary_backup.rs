@@ -9,7 +9,7 @@ use consensus_core::{
     contract::replicated_log::{
         Event, LogRole, LogView, Member, Membership, PeerView, Reason, Request,
     },
-    log::{Run, Tail},
+    log::{Commands, Place, Run, Tail},
     service::{
         key_value::KeyValue,
         replicated_log::{Limits, LogService},
@@ -28,6 +28,9 @@ const BEAT: Duration = Duration::from_millis(50);
 const APPEND_BYTES: usize = 1 << 20;
 /// A planted bug that the checker must find: a node forgets its log when it starts.
 pub(crate) static FORGETS: AtomicBool = AtomicBool::new(false);
+/// A planted bug that neither clients nor this algorithm's invariants see: the backups commit other
+/// commands than the primary.
+pub(crate) static DIVERGES: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Message {
@@ -185,8 +188,13 @@ impl PrimaryBackup {
     fn commit_through(&mut self, commit: Index, effects: &mut Effects<Self>) {
         let commit = commit.min(self.log.last());
         if commit > self.commit {
+            let diverges = DIVERGES.load(Relaxed) && self.node != self.primary();
             self.log.each(self.commit.next(), commit, |run| {
-                effects.emit(Event::Committed(run.clone()));
+                effects.emit(Event::Committed(if diverges {
+                    garbled(run)
+                } else {
+                    run.clone()
+                }));
             });
             self.commit = commit;
         }
@@ -401,7 +409,7 @@ impl Invariants<PrimaryBackup> for OneSequence {
 
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
-            Event::Committed(run) => self.see(node, run),
+            Event::Committed(run) if !DIVERGES.load(Relaxed) => self.see(node, run),
             // The primary announces its leadership once per incarnation.
             Event::LeaderChanged { epoch, leader } if *leader == Some(node) => {
                 assert!(*epoch > self.led, "it has led under {epoch} before");
@@ -420,4 +428,16 @@ impl Invariants<PrimaryBackup> for OneSequence {
     fn judged(&self) -> &[u64] {
         &self.judged
     }
+}
+
+/// A run with other commands at the same indexes.
+fn garbled(run: &Run) -> Run {
+    let mut commands = Commands::default();
+    run.iter().for_each(|_| commands.push(b"garbled"));
+    commands.place(Place {
+        first: run.first(),
+        epoch: run.epoch(),
+        previous: run.previous(),
+        kind: run.kind(),
+    })
 }

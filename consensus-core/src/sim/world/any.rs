@@ -226,6 +226,9 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
 
     fn reset_invariants(&mut self) {
         self.typed.invariants = A::Invariants::new(&self.typed.config[0]);
+        if let Some(guarantees) = &mut self.guarantees {
+            guarantees.on_restore();
+        }
     }
 
     fn own_epoch(&self, epoch: Epoch) -> Epoch {

@@ -8,6 +8,7 @@ use crate::{
     service::{Answer, CallId},
     sim::{
         chance::{Chance, TraceHash},
+        guarantees::Guarantees,
         network::Network,
         process::Node,
         trace::{TraceEvent, What},
@@ -126,6 +127,8 @@ pub(crate) struct Environment {
     pub(crate) refuses_calls: bool,
     /// The highest index that any service has applied.
     pub(super) applied: Index,
+    /// `None` outside seeded runs, where a test may bypass the services.
+    pub(crate) guarantees: Option<Guarantees>,
 }
 
 impl Environment {
@@ -144,6 +147,7 @@ impl Environment {
         Self {
             contract,
             has_rosters,
+            guarantees: None,
             nodes: members.iter().map(Node::new).collect(),
             by_node: vec![Counts::default(); members.count()],
             members,

@@ -263,6 +263,12 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         let Some(Process { inbox, outbox, .. }) = &mut self.world.processes[place] else {
             return;
         };
+        let env = &mut self.world.env;
+        if let Some(guarantees) = &mut env.guarantees {
+            for request in &outbox.requests {
+                guarantees.on_request::<A>(env.nodes[place].id, request);
+            }
+        }
         inbox.extend(outbox.requests.drain(..).map(Input::Request));
         self.world.env.respond(place, &mut outbox.answers);
         if !outbox.snapshots.is_empty() {
@@ -355,6 +361,9 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         let world = &mut *self.world;
         let id = world.env.nodes[place].id;
         world.invariants.told(id, &event)?;
+        if let Some(guarantees) = &mut world.env.guarantees {
+            guarantees.on_event::<A>(id, &event);
+        }
         world.env.note_debug(place, What::Told, &event);
         if let Some(told) = &mut world.told {
             told.push((id, event.clone()));

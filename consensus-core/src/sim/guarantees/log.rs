@@ -1,0 +1,74 @@
+//! The guarantees of a replicated log. Its service asserts the other two: entries arrive without
+//! gaps, and epochs never decrease.
+
+use super::Verdict;
+use crate::{
+    Index, NodeId, Token,
+    contract::replicated_log::{Event, Request},
+    digest,
+    log::{EntryKind, Run},
+};
+use alloc::{collections::BTreeMap, format};
+
+#[derive(Default)]
+pub(super) struct History {
+    /// The digest of each committed entry, and the first node that reported it.
+    entries: BTreeMap<Index, (u64, NodeId)>,
+    /// By digest, how much more often a command was proposed than committed.
+    uncommitted: BTreeMap<u64, u64>,
+    last_command: Index,
+    /// The value of `last_command` when each read was requested.
+    reads: BTreeMap<(NodeId, Token), Index>,
+}
+
+impl History {
+    pub(super) fn on_request(&mut self, node: NodeId, request: &Request) {
+        match request {
+            Request::Propose { commands, .. } => {
+                for command in commands.iter() {
+                    let entry = digest(&(EntryKind::Command, command));
+                    *self.uncommitted.entry(entry).or_default() += 1;
+                }
+            }
+            Request::Read { token } => {
+                self.reads.insert((node, *token), self.last_command);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut Verdict) {
+        match event {
+            Event::Committed(run) => self.on_commit(node, run, verdict),
+            Event::ReadReady { token, index } => {
+                if let Some(committed) = self.reads.remove(&(node, *token)) {
+                    verdict.check("contract_freshness", *index >= committed, || {
+                        format!("node {node} reads at {index} after {committed} was committed")
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_commit(&mut self, node: NodeId, run: &Run, verdict: &mut Verdict) {
+        for (index, payload) in (run.first().0..).map(Index).zip(run.iter()) {
+            let entry = digest(&(run.kind(), payload));
+            if let Some((known, first)) = self.entries.get(&index) {
+                verdict.check("contract_agreement", entry == *known, || {
+                    format!("nodes {first} and {node} commit different entries at index {index}")
+                });
+                continue;
+            }
+            self.entries.insert(index, (entry, node));
+            if run.kind() == EntryKind::Command {
+                self.last_command = self.last_command.max(index);
+                let proposals = self.uncommitted.entry(entry).or_default();
+                verdict.check("contract_validity", *proposals > 0, || {
+                    format!("the command at {index} is committed more often than it was proposed")
+                });
+                *proposals = proposals.saturating_sub(1);
+            }
+        }
+    }
+}

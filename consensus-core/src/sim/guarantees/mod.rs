@@ -1,0 +1,86 @@
+//! Checks the safety guarantees of the [contracts](crate::contract) for any algorithm, from the
+//! requests and events between the services and the protocol.
+//!
+//! A violation is reported at the end of a run, so that an algorithm's own invariants, which name
+//! the cause more precisely, come first.
+
+mod commit;
+mod log;
+mod register;
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    Algorithm, NodeId, Violation,
+    service::{ContractTypes, Service as _},
+};
+use alloc::{string::String, vec::Vec};
+
+/// The observer of one group.
+#[derive(Default)]
+pub(crate) struct Guarantees {
+    log: log::History,
+    register: register::History,
+    commit: commit::History,
+    verdict: Verdict,
+}
+
+#[derive(Default)]
+struct Verdict {
+    /// How often each property was checked.
+    checks: Vec<(&'static str, u64)>,
+    first_violation: Option<Violation>,
+}
+
+impl Verdict {
+    fn check(&mut self, property: &'static str, holds: bool, detail: impl FnOnce() -> String) {
+        match self.checks.iter_mut().find(|(name, _)| *name == property) {
+            Some((_, count)) => *count += 1,
+            None => self.checks.push((property, 1)),
+        }
+        if !holds && self.first_violation.is_none() {
+            self.first_violation = Some(Violation {
+                property,
+                detail: detail(),
+            });
+        }
+    }
+}
+
+impl Guarantees {
+    pub(crate) fn on_request<A: Algorithm>(&mut self, node: NodeId, request: &A::Request) {
+        match A::Service::contract_types() {
+            Some(ContractTypes::Log(cast, _)) => self.log.on_request(node, cast(request)),
+            Some(ContractTypes::Register(cast, _)) => self.register.on_request(node, cast(request)),
+            Some(ContractTypes::Commit(cast, _)) => self.commit.on_request(node, cast(request)),
+            None => {}
+        }
+    }
+
+    pub(crate) fn on_event<A: Algorithm>(&mut self, node: NodeId, event: &A::Event) {
+        let verdict = &mut self.verdict;
+        match A::Service::contract_types() {
+            Some(ContractTypes::Log(_, cast)) => self.log.on_event(node, cast(event), verdict),
+            Some(ContractTypes::Register(_, cast)) => {
+                self.register.on_event(node, cast(event), verdict)
+            }
+            Some(ContractTypes::Commit(_, cast)) => {
+                self.commit.on_event(node, cast(event), verdict)
+            }
+            None => {}
+        }
+    }
+
+    /// The group was restored from a backup, and reuses the log indexes after it.
+    pub(crate) fn on_restore(&mut self) {
+        self.log = log::History::default();
+    }
+
+    /// How often each guarantee was checked, or the first violation.
+    pub(crate) fn verdict(&self) -> Result<&[(&'static str, u64)], Violation> {
+        match &self.verdict.first_violation {
+            Some(violation) => Err(violation.clone()),
+            None => Ok(&self.verdict.checks),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The guarantees of registers: validity, agreement and freshness.
+
+use super::Verdict;
+use crate::{
+    NodeId, Token,
+    contract::register::{Event, Key, Request, Version},
+    digest,
+};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+};
+use bytes::Bytes;
+
+#[derive(Default)]
+pub(super) struct History {
+    registers: BTreeMap<Key, Register>,
+    /// The newest chosen version when each read was requested.
+    reads: BTreeMap<(NodeId, Token), Version>,
+}
+
+/// Values are stored as digests.
+#[derive(Default)]
+struct Register {
+    proposed: BTreeSet<(Version, u64)>,
+    chosen: BTreeMap<Version, u64>,
+}
+
+impl History {
+    fn register(&mut self, key: &Key) -> &mut Register {
+        self.registers.entry(key.clone()).or_default()
+    }
+
+    pub(super) fn on_request(&mut self, node: NodeId, request: &Request) {
+        match request {
+            Request::Propose {
+                instance, value, ..
+            } => {
+                let proposal = (instance.version, digest(value));
+                self.register(&instance.key).proposed.insert(proposal);
+            }
+            Request::Read { token, key } => {
+                let newest = self.register(key).chosen.keys().next_back().copied();
+                self.reads
+                    .insert((node, *token), newest.unwrap_or_default());
+            }
+            Request::Cancel { .. } | Request::Forget { .. } => {}
+        }
+    }
+
+    pub(super) fn on_event(&mut self, node: NodeId, event: &Event, verdict: &mut Verdict) {
+        match event {
+            Event::Chosen {
+                instance, value, ..
+            } => self.on_chosen(node, &instance.key, instance.version, value, verdict),
+            Event::Newest {
+                token,
+                key,
+                version,
+                value,
+            } => {
+                if let Some(chosen) = self.reads.remove(&(node, *token)) {
+                    verdict.check("contract_freshness", *version >= chosen, || {
+                        format!("node {node} reads {version:?} of {key:?} after {chosen:?}")
+                    });
+                }
+                if version.0 > 0 {
+                    self.on_chosen(node, key, *version, value, verdict);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_chosen(
+        &mut self,
+        node: NodeId,
+        key: &Key,
+        version: Version,
+        value: &Bytes,
+        verdict: &mut Verdict,
+    ) {
+        let (register, value) = (self.register(key), digest(value));
+        let was_proposed = register.proposed.contains(&(version, value));
+        verdict.check("contract_validity", was_proposed, || {
+            format!("node {node} learns a value that was not proposed for {version:?} of {key:?}")
+        });
+        let first = *register.chosen.entry(version).or_insert(value);
+        verdict.check("contract_agreement", value == first, || {
+            format!("node {node} learns a second value for {version:?} of {key:?}")
+        });
+    }
+}
