@@ -71,7 +71,11 @@
 //! decode, such as a tree more than about 120 levels deep, produces no snapshot. The log is then
 //! not compacted and keeps growing.
 
-use crate::{Index, StateMachine};
+mod hashing;
+
+pub use crate::service::checksum::Checksum;
+
+use crate::{Index, StateMachine, service::CUSTOM_APPLICATION};
 use alloc::{
     format,
     string::{String, ToString},
@@ -97,6 +101,18 @@ pub trait Application {
 
     /// Serves a query on one node. Linearizable.
     fn read(&self, query: Self::Query) -> Self::Reply;
+
+    /// Captures the state for a checksum, by which replicas detect divergence. Usually
+    /// `Some(typed::checksum(self.clone()))`: see [`checksum()`]. With the default, `None`,
+    /// comparisons report this replica as unknown.
+    fn checksum(&self) -> Option<Checksum> {
+        None
+    }
+
+    /// See [`StateMachine::application_name`].
+    fn application_name(&self) -> &'static str {
+        CUSTOM_APPLICATION
+    }
 }
 
 /// An [`Application`] that is also given log indexes, for use as revisions, IDs or fencing tokens.
@@ -140,6 +156,16 @@ pub trait IndexedApplication {
 
     /// Serves a query on one node, whose state includes all entries up to `applied`. Linearizable.
     fn read_at(&self, applied: Index, query: Self::Query) -> Self::Reply;
+
+    /// See [`Application::checksum`].
+    fn checksum(&self) -> Option<Checksum> {
+        None
+    }
+
+    /// See [`StateMachine::application_name`].
+    fn application_name(&self) -> &'static str {
+        CUSTOM_APPLICATION
+    }
 }
 
 impl<T: Application> IndexedApplication for T {
@@ -154,13 +180,33 @@ impl<T: Application> IndexedApplication for T {
     fn read_at(&self, _: Index, query: T::Query) -> T::Reply {
         self.read(query)
     }
+
+    fn checksum(&self) -> Option<Checksum> {
+        Application::checksum(self)
+    }
+
+    fn application_name(&self) -> &'static str {
+        Application::application_name(self)
+    }
+}
+
+/// A checksum of everything that `state` serializes, computed in the background.
+///
+/// The order within a map, a `HashSet` or a `BinaryHeap` does not count. That of every other sequence
+/// does, so a custom `Serialize` must not write one in hash order. Programs whose states have
+/// different fields get different checksums: during such an upgrade, pass only the common fields.
+pub fn checksum(state: impl Serialize + Send + 'static) -> Checksum {
+    Checksum::deferred(move |digest| {
+        let hash = hashing::hash(&state, digest)?;
+        digest.write(&hash.to_le_bytes())
+    })
 }
 
 /// Adapts an [`Application`] or an [`IndexedApplication`] to [`StateMachine`]. A snapshot clones
 /// the state, encodes the clone in the background and decodes the bytes as a check, so it
 /// temporarily needs three times the memory of the state. Implement [`StateMachine`] directly if
 /// the state is too large for that.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Typed<T>(pub T);
 
 /// A command, a query or a reply cannot be encoded or decoded.
@@ -263,6 +309,14 @@ where
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         let query = query.strip_prefix(&[QUERY]).unwrap_or_default();
         answer(read(query).map(|query| self.0.read_at(applied, query))).into()
+    }
+
+    fn checksum(&self) -> Option<Checksum> {
+        self.0.checksum()
+    }
+
+    fn application_name(&self) -> &'static str {
+        self.0.application_name()
     }
 
     type Snapshot = Frozen<T>;

@@ -70,6 +70,21 @@ impl State {
 impl Checker for Checksums {
     fn compute(&self, index: Index, checksum: Result<Checksum, ChecksumError>) {
         let mut state = self.state();
+        // Once per reason, because a restart replays every comparison in the log.
+        let previous = state
+            .records
+            .back()
+            .and_then(|record| record.own.as_ref()?.as_ref().err());
+        if let Some(error) = checksum
+            .as_ref()
+            .err()
+            .filter(|error| previous != Some(error))
+        {
+            tracing::warn!(
+                group = self.group.0,
+                "no checksum at {index}, so divergence of this replica is not detected: {error}"
+            );
+        }
         if state.records.len() == RECORDS_MAX {
             state.records.pop_front();
         }
@@ -257,11 +272,14 @@ impl<A: Runnable> RunningNode<A> {
     /// comparisons. Call it on every node. A follower that differs from the leader logs an error
     /// and sets the metric `state_diverged`.
     ///
-    /// Zero turns this off, which is the default. It has no effect without a replicated log.
+    /// Zero turns this off, which is the default. A node without a checksum, or without a replicated
+    /// log, logs a warning.
     pub fn compare_checksums_every(&self, interval: Duration) {
         if let Some(checksums) = &self.status_source.checksums {
             checksums.state().interval = Some(interval).filter(|interval| !interval.is_zero());
             checksums.changed.notify_one();
+        } else if !interval.is_zero() {
+            tracing::warn!("replicas are not compared: {} has no checksums", A::NAME);
         }
     }
 }
