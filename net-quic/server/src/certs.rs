@@ -89,6 +89,9 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
     if flags.renew {
         return renew(directory, validity);
     }
+    if let Some(node) = flags.add_node {
+        return add_node(directory, NodeId(node), validity);
+    }
     match flags.replace.as_deref() {
         Some("ca") => return authority::replace(directory),
         Some(name) => return replace::run(directory, name, validity),
@@ -97,8 +100,8 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
     }
     if directory.join("ca.key").exists() {
         return Err(refusal(format!(
-            "{} already holds a CA: renew its certificates with `--renew`, or choose an empty \
-             directory for a new cluster",
+            "{} already holds a CA: renew its certificates with `--renew`, issue one more with \
+             `--add-node`, or choose an empty directory for a new cluster",
             directory.display()
         )));
     }
@@ -213,6 +216,27 @@ fn lock(directory: &Path) -> Option<File> {
     }
     let directory = File::open(directory).ok()?;
     directory.lock().ok().map(|()| directory)
+}
+
+/// Issues the identity of a node that has none in `directory`.
+fn add_node(directory: &Path, node: NodeId, validity: Duration) -> anyhow::Result<u8> {
+    let _locked = lock(directory);
+    let authority = ClusterCa::load(directory).map_err(refused)?;
+    let files = Files::of(Role::Node(node), directory);
+    let exists = |file: &&PathBuf| file.exists() || file.is_symlink();
+    if let Some(file) = [&files.certificate, &files.key].into_iter().find(exists) {
+        return Err(refusal(format!(
+            "{} already exists: choose an unused node ID, or use `--renew` or `--replace node-{node}`",
+            file.display()
+        )));
+    }
+    let now = SystemTime::now();
+    let issued = authority.issue_between(Role::Node(node), now - CLOCK_ALLOWANCE, now + validity);
+    let saved = issued.and_then(|identity| identity.save(&files.certificate, &files.key));
+    saved.map_err(refused)?;
+    crate::output::showln!("node {node}  {}", files.certificate.display());
+    crate::output::eshowln!("copy node-{node}.pem, node-{node}.key and ca.pem to the node");
+    Ok(DONE)
 }
 
 /// Renews every certificate in a directory whose key is next to it.

@@ -98,6 +98,12 @@ pub struct CertsFlags {
     /// The last step after `--replace ca`: remove the old CA from DIR/ca.pem
     #[arg(long, conflicts_with_all = ["nodes", "renew", "replace"])]
     pub drop_old_ca: bool,
+
+    /// Issue a certificate and a key for one more node, with the CA in DIR. This does not make the
+    /// node a member
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u16).range(1..),
+          conflicts_with_all = ["nodes", "renew", "replace", "drop_old_ca"])]
+    pub add_node: Option<u16>,
 }
 
 /// Inspects and verifies a stopped node's write-ahead log, without changing it.
