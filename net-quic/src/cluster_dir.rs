@@ -37,16 +37,14 @@ use crate::client::connector::Connector;
 use crate::node::{
     self, Durability, Host, HostSettings, Joins, LogProtocol, ReplicaNode, RunningNode, Settings,
     StartError,
+    service_options::{SNAPSHOT_BYTES, start_participant},
 };
 use crate::{Client, ClusterCa, Limits, NetError, Role, naming};
 use consensus_core::{
     ClusterId, NodeId, StateMachine,
     contract::atomic_commit,
     runtime::{self, Runnable},
-    service::{
-        external::{ExternalService, Resource},
-        replicated_log,
-    },
+    service::{external::Resource, replicated_log},
     storage::wal::{FormatError, LOST_AND_FOUND},
 };
 use std::{
@@ -56,14 +54,6 @@ use std::{
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
-
-/// A snapshot is taken when this many bytes of commands have been applied since the last one.
-const SNAPSHOT_BYTES: usize = 64 << 20;
-
-/// The most transactions for which clients may wait at one node.
-const TRANSACTIONS_MAX: usize = 1024;
-/// The most applied outcomes that a participant retains in its log.
-const OUTCOMES_MAX: usize = 1024;
 
 /// A directory with everything that a cluster's processes on this machine need.
 #[derive(Clone, Debug)]
@@ -91,6 +81,18 @@ pub enum ClusterDirError {
         /// The directory.
         dir: PathBuf,
         /// The operating system's error.
+        source: io::Error,
+    },
+    /// [`ClusterDir::open`] has found no cluster. Nothing was created.
+    #[error(
+        "{} holds no readable cluster: check the path, or copy the cluster's files there",
+        dir.display()
+    )]
+    #[non_exhaustive]
+    NoCluster {
+        /// The directory.
+        dir: PathBuf,
+        /// The error from looking for `ca.pem`.
         source: io::Error,
     },
     /// The directory exists but is empty. Nothing was created in it.
@@ -135,6 +137,21 @@ impl ClusterDir {
             return Err(ClusterDirError::Empty { dir });
         }
         Ok(cluster)
+    }
+
+    /// Like [`open_or_create`](Self::open_or_create), but never creates a cluster. Use it for clients,
+    /// and for nodes on several machines, where a mistyped path must not become a second cluster.
+    ///
+    /// # Errors
+    /// [`ClusterDirError::NoCluster`].
+    pub fn open(dir: &Path, addresses: &[SocketAddr]) -> Result<Self, ClusterDirError> {
+        match fs::metadata(dir.join("ca.pem")) {
+            Ok(_) => Ok(Self::at(dir, addresses)),
+            Err(source) => Err(ClusterDirError::NoCluster {
+                dir: dir.to_owned(),
+                source,
+            }),
+        }
     }
 
     /// A handle to `dir`, which need not exist.
@@ -346,7 +363,8 @@ impl ClusterDir {
     }
 
     /// Like [`start`](Self::start), with adjusted [settings](Self::settings) and
-    /// [limits](Self::log_limits).
+    /// [limits](Self::log_limits). `reads_anywhere` and `snapshot_bytes` can be set in the limits or
+    /// in the protocol's options.
     ///
     /// ```no_run
     /// # use consensus_core::{NodeId, StateMachine, service::replicated_log::Limits};
@@ -434,9 +452,7 @@ impl ClusterDir {
         A: Runnable<Request = atomic_commit::Request, Event = atomic_commit::Event>,
         R: Resource + 'static,
     {
-        // The protocol knows which node coordinates.
-        let service = ExternalService::new(None, resource, TRANSACTIONS_MAX, OUTCOMES_MAX);
-        let started = node::start_with(settings, |_, _, _, _| Box::new(service)).await?;
+        let started = start_participant(settings, resource).await?;
         self.keep_renewed(&started);
         Ok(started)
     }
@@ -479,6 +495,20 @@ mod tests {
                 });
             }
         });
+    }
+
+    #[test]
+    fn open_creates_nothing() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("cluster");
+        let opened = ClusterDir::open(&dir, &[]);
+        assert!(matches!(opened, Err(ClusterDirError::NoCluster { .. })));
+        assert!(!dir.exists());
+        ClusterDir::open_or_create(&dir, &[]).unwrap();
+        ClusterDir::open(&dir, &[])
+            .unwrap()
+            .identity(Role::Client)
+            .unwrap();
     }
 
     /// Shell completion appends a slash to directory names.

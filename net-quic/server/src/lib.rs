@@ -84,7 +84,7 @@ pub fn execute<R: Registry>(command: &Command) -> anyhow::Result<u8> {
         Command::Certs(flags) => certs::run(flags),
         Command::Init(flags) => operate::found::<R>(flags),
         Command::Inspect(flags) => operate::inspect(flags),
-        Command::Kv(flags) => supported::kv::<R>(flags).and_then(|()| operate::kv(flags)),
+        Command::Kv(flags) => supported::kv::<R>(flags).and_then(|()| operate::kv::<R>(flags)),
         Command::Members(flags) => {
             supported::members::<R>(flags).and_then(|()| operate::members(flags))
         }

@@ -10,7 +10,7 @@ use super::{
     full_disk::FullDisk,
     inspect,
     participation::Participation,
-    preference,
+    preference, service_options,
 };
 #[cfg(feature = "monitor")]
 use super::{monitor, readiness::RequiredPeers};
@@ -39,25 +39,44 @@ const HOSTED_QUIESCE_AFTER: u8 = 3;
 /// Resolves when a replica has stopped, with the reason if it failed.
 pub(super) type Ended = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-type MadeService<A> = Result<Box<dyn Service<A> + Send>, StartError>;
+type BoundService<A> = Result<Box<dyn Service<A> + Send>, StartError>;
+
+/// A service that has not touched its state yet, because the log may be another application's.
+pub(super) struct UnboundService<A: Runnable> {
+    pub(super) application: &'static str,
+    bind: Box<dyn FnOnce(OpenedLog) -> BoundService<A> + Send>,
+}
+
+impl<A: Runnable> UnboundService<A> {
+    /// For a service that does not depend on its log.
+    pub(super) fn new(service: Box<dyn Service<A> + Send>) -> Self {
+        Self {
+            application: service.application_name(),
+            bind: Box::new(|_| Ok(service)),
+        }
+    }
+}
 
 /// Creates a replica's service once its log is open.
 pub(super) trait MakeService<A: Runnable>:
-    FnOnce(&A::Options, &Members, Boot, OpenedLog) -> MadeService<A>
+    FnOnce(&A::Options, &Members, NodeId, Boot) -> UnboundService<A>
 {
 }
 
 impl<A: Runnable, F> MakeService<A> for F where
-    F: FnOnce(&A::Options, &Members, Boot, OpenedLog) -> MadeService<A>
+    F: FnOnce(&A::Options, &Members, NodeId, Boot) -> UnboundService<A>
 {
 }
 
-/// For a service that does not depend on its log.
+/// For a service that the caller builds.
 pub(super) fn any_service<A: Runnable>(
     make: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> impl MakeService<A> {
-    |options: &A::Options, members: &Members, boot, log: OpenedLog| -> MadeService<A> {
-        Ok(make(options, members, log.node, boot))
+    |options: &A::Options, members: &Members, node, boot| {
+        let service = make(options, members, node, boot);
+        let requested = service_options::requested::<A>(options, members, node);
+        service_options::warn_if_unused(requested, service.configured_limits());
+        UnboundService::new(service)
     }
 }
 
@@ -66,9 +85,12 @@ pub(super) fn replica_service<A: LogProtocol, S: StateMachine + Send + 'static>(
     mut replica: runtime::Replica<S>,
     directory: Option<DataDirectory>,
 ) -> impl MakeService<A> {
-    move |_: &A::Options, _: &Members, _, log| -> MadeService<A> {
-        disk_state::bind(replica.machine_mut(), log, directory.as_ref())?;
-        Ok(Box::new(replica))
+    move |_: &A::Options, _: &Members, _, _| UnboundService {
+        application: replica.machine_mut().application_name(),
+        bind: Box::new(move |log| -> BoundService<A> {
+            disk_state::bind(replica.machine_mut(), log, directory.as_ref())?;
+            Ok(Box::new(replica))
+        }),
     }
 }
 
@@ -132,7 +154,7 @@ impl Assembly {
         node_context: NodeContext,
         inbox: Inbox<A::Message>,
         transport: Box<dyn Transport<A::Message>>,
-        service: impl MakeService<A>,
+        service: UnboundService<A>,
     ) -> Result<(RunningNode<A>, Calls), StartError> {
         let NodeContext {
             node,
@@ -154,15 +176,13 @@ impl Assembly {
             keeper: Arc::new(Keeper(transfers)),
             reports: snapshot_reports,
         });
-        let frame_bytes_max = endpoint.frame_bytes_max() as usize;
-        let protocol = A::within(protocol, frame_bytes_max);
         let log = OpenedLog {
             group: self.group,
             node,
             disk: self.own_disk.id(),
             is_blank: self.records.is_empty(),
         };
-        let mut service = service(&protocol, &self.members, boot, log)?;
+        let mut service = (service.bind)(log)?;
         if !self.members.contains(node) {
             service.joined_with(self.own_disk.id());
         }

@@ -76,6 +76,22 @@ pub enum StartError {
         /// The value given to this start.
         started: String,
     },
+    /// The log holds the commands of another
+    /// [application](consensus_core::StateMachine::application_name), which this one would misread.
+    #[error(
+        "{} belongs to the application {stored:?}, and this program runs {started:?}: start the \
+         program that wrote it, or see docs/reference/cluster-settings.md",
+        dir.display()
+    )]
+    #[non_exhaustive]
+    OtherApplication {
+        /// The group's directory.
+        dir: PathBuf,
+        /// The recorded application.
+        stored: String,
+        /// The application of this start.
+        started: String,
+    },
     /// The node bootstrapped the group with another disk, whose promises this disk does not have.
     /// Nothing was sent.
     #[error(

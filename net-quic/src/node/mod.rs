@@ -30,6 +30,7 @@
 //! [`Placement::Apart`](consensus_core::runtime::Placement::Apart), as
 //! [`ClusterDir`](crate::ClusterDir) does.
 
+pub(crate) mod application;
 mod assembly;
 mod backup;
 mod bootstrap;
@@ -60,6 +61,7 @@ mod preference;
 #[cfg(feature = "monitor")]
 mod readiness;
 mod replica;
+pub(crate) mod service_options;
 pub(crate) mod session_limit;
 mod settings;
 mod stored;
@@ -67,6 +69,7 @@ mod timekeeper;
 mod trace;
 mod tuning;
 
+pub use application::{application_settings, stored_application};
 pub use durability::Durability;
 pub(crate) use durability::SNAPSHOTS;
 pub use error::StartError;
@@ -80,7 +83,7 @@ pub use participation::cluster_settings;
 pub use replica::{LogProtocol, ReplicaNode, start_replica};
 pub use settings::Settings;
 pub(crate) use stored::other_groups;
-pub use stored::{check_stored, stored_groups, stored_members};
+pub use stored::{check_application, check_stored, stored_groups, stored_members};
 
 use crate::transport::{
     snapshots::{SnapshotStatus, SnapshotTransfers},
@@ -186,8 +189,15 @@ pub async fn start_with<A: Runnable>(
     settings: Settings<A>,
     service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> Result<RunningNode<A>, StartError> {
+    start_dedicated(settings, assembly::any_service(service)).await
+}
+
+async fn start_dedicated<A: Runnable>(
+    settings: Settings<A>,
+    service: impl assembly::MakeService<A>,
+) -> Result<RunningNode<A>, StartError> {
     let (dedicated, plan, protocol) = DedicatedHost::open(settings).await?;
-    let (host, service) = (&dedicated.host, assembly::any_service(service));
+    let host = &dedicated.host;
     let started = host
         .start_planned(plan, protocol, Arc::default(), service, Wiring::group_zero)
         .await;

@@ -5,7 +5,7 @@
 //! slots to other voters.
 
 use super::{
-    StartError,
+    StartError, application,
     checked_file::{CheckedFile, is_disk_full},
     directory::{DataDirectory, failed},
 };
@@ -20,7 +20,9 @@ const SETTINGS: CheckedFile = CheckedFile {
 
 /// The permanent ones among the cluster settings. The algorithm is in the file `founding`, and the
 /// number of shards in every record.
-const NAMES: [&str; 6] = [
+const NAMES: [&str; 8] = [
+    application::KIND,
+    application::NAME,
     "phase1",
     "phase2",
     "alpha",
@@ -40,8 +42,8 @@ codec! {
     }
 }
 
-/// The permanent settings in a group's directory. `None` if its algorithm has none, or no release
-/// after 0.1.2 has run on it.
+/// The permanent settings in a group's directory. `None` if no release after
+/// 0.1.2 has run on it.
 pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> Result<Option<Values>, StartError> {
     let stored = SETTINGS.read(files, dir)?;
     Ok(stored.map(|Stored::Settings { values }| values.into_iter().collect()))
@@ -55,8 +57,16 @@ pub(super) fn check(
     has_records: bool,
 ) -> Result<Values, StartError> {
     let stored = read(&*directory.files, &directory.dir)?.unwrap_or_default();
+    let stored_application = application::name_in(&stored);
     let changed = stored.iter().find_map(|(name, stored)| {
         let started = settings.get(name).filter(|started| *started != stored)?;
+        if [application::KIND, application::NAME].contains(&name.as_str()) {
+            return Some(StartError::OtherApplication {
+                dir: directory.dir.clone(),
+                stored: stored_application.clone()?,
+                started: application::name_in(settings)?,
+            });
+        }
         Some(StartError::OtherSetting {
             dir: directory.dir.clone(),
             name: name.clone(),
@@ -78,7 +88,12 @@ pub(super) fn store(
 ) -> Result<(), StartError> {
     let mut permanent = settings.clone();
     permanent.retain(|name, _| NAMES.contains(&name.as_str()));
-    if check(directory, settings, has_records)? == permanent {
+    let stored = check(directory, settings, has_records)?;
+    // A rollback to a program without a name must not erase the recorded one.
+    if let Some(name) = stored.get(application::NAME).filter(|_| has_records) {
+        permanent.insert(application::NAME.to_owned(), name.clone());
+    }
+    if stored == permanent {
         return Ok(());
     }
     let values = permanent.into_iter().collect();

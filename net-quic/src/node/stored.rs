@@ -94,6 +94,19 @@ pub fn check_stored<A: Runnable>(
     Ok(())
 }
 
+/// Checks that the groups in this directory belong to the application `name`. Changes nothing.
+///
+/// # Errors
+/// The error that a start would return.
+#[doc(hidden)]
+pub fn check_application(log: &Inspection, name: &str) -> Result<(), StartError> {
+    let settings = super::application_settings(name);
+    for group in logged(log) {
+        super::permanent::check(&directory(log).group(group), &settings, true)?;
+    }
+    Ok(())
+}
+
 /// The voters and learners of `group` according to the newest membership in a node's log, or
 /// `initial_members` if the log has none. `None` if the log cannot be read or `A` keeps no
 /// replicated log.

@@ -97,6 +97,10 @@ impl<S: StateMachine> StateMachine for InitialState<S> {
         FIRST
     }
 
+    fn application_name(&self) -> &'static str {
+        self.0.application_name()
+    }
+
     type Snapshot = S::Snapshot;
 
     fn snapshot(&self) -> Self::Snapshot {

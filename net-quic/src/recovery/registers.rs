@@ -159,6 +159,9 @@ impl RegisterSurvivors {
             snapshot: None,
             sessions_max: None,
             registers: Some(self.records.clone()),
+            application: crate::node::stored_application(&self.dir, GROUP)
+                .ok()
+                .flatten(),
         })
     }
 }

@@ -4,13 +4,14 @@ use super::{GROUPS, RecoveryError, failed, group_dir};
 use crate::{
     backup::Backup,
     naming,
-    node::{GROUP, SNAPSHOTS, disk_state, session_limit},
+    node::{GROUP, SNAPSHOTS, application, disk_state, session_limit},
 };
 use bytes::Bytes;
 use consensus_core::{
     ClusterId, GroupId, Lsn, Wire as _,
     contract::replicated_log::History,
     runtime::Runnable,
+    service::replicated_log::application_of_snapshot,
     storage::{
         Append, Completion, Disk as _, DiskFailure,
         founding::Founding,
@@ -41,6 +42,8 @@ pub(super) struct SeedData {
     pub(super) sessions_max: Option<usize>,
     /// The encoded records of a register protocol, which has no `history`.
     pub(super) registers: Option<Vec<Bytes>>,
+    /// The application, if the old data directory records it. A snapshot also contains it.
+    pub(super) application: Option<String>,
 }
 
 impl SeedData {
@@ -53,7 +56,17 @@ impl SeedData {
             snapshot: Some(backup.clone()),
             sessions_max: None,
             registers: None,
+            application: None,
         }
+    }
+
+    /// `None` for the data of a release before 0.1.3.
+    fn application(&self) -> Result<Option<String>, SnapshotError> {
+        let (None, Some(snapshot)) = (&self.application, &self.snapshot) else {
+            return Ok(self.application.clone());
+        };
+        let head = snapshot.chunks()?.next().transpose()?;
+        Ok(head.and_then(application_of_snapshot))
     }
 }
 
@@ -105,6 +118,10 @@ pub(super) fn seed<A: Runnable>(
         if let Some(sessions_max) = seed_data.sessions_max {
             let written = session_limit::write(&files, &dir, sessions_max);
             written.map_err(failed("writing the session limit into", &dir))?;
+        }
+        if let Some(name) = seed_data.application()? {
+            let written = application::record(&dir, &name).map_err(io::Error::other);
+            written.map_err(failed("recording the application in", &dir))?;
         }
         if seed_data.registers.is_none() {
             let marked = disk_state::mark_unstarted(&files, &dir);

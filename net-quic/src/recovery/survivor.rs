@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     backup::Backup,
-    node::{GROUP, SNAPSHOTS, other_groups, session_limit},
+    node::{GROUP, SNAPSHOTS, other_groups, session_limit, stored_application},
 };
 use consensus_core::{
     Boot, ClusterId, DecodeError, GroupId, Index, Members, NodeId, Wire as _,
@@ -281,6 +281,8 @@ impl Survivor {
             snapshot: self.snapshot.clone(),
             sessions_max,
             registers: None,
+            // A damaged record must not prevent a recovery. The first start replaces it.
+            application: stored_application(&self.dir, self.group).ok().flatten(),
         })
     }
 }

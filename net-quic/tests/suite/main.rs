@@ -2,6 +2,7 @@
 //! compile time.
 
 mod addresses;
+mod application_names;
 mod applications;
 mod checkpoints;
 mod checksums;
@@ -29,6 +30,7 @@ mod pem;
 mod procedures;
 mod restart;
 mod rotation;
+mod service_options;
 mod session_limit;
 mod sessions;
 mod silent_nodes;

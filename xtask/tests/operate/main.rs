@@ -20,6 +20,7 @@ mod misconfigured;
 mod monitor;
 mod old_copy;
 mod options;
+mod other_application;
 #[path = "../support/program.rs"]
 mod program;
 mod readmitted;

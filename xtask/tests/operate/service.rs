@@ -10,7 +10,7 @@ use std::{iter, time::Duration};
 
 /// Counts its commands.
 #[derive(Default)]
-struct Count(u64);
+pub(super) struct Count(u64);
 
 impl StateMachine for Count {
     fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {

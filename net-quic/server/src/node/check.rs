@@ -247,7 +247,11 @@ impl PlacedVisitor for CheckStored<'_> {
         // Other errors in the list have been reported with the file itself.
         if let Ok(initial_members) = initial_members(self.config) {
             let groups = self.config.group_ids();
-            self.found = node::check_stored::<A>(self.log, groups, &initial_members, &options);
+            let application = super::cluster_settings::application::<A>(self.config, &options);
+            self.found = node::check_stored::<A>(self.log, groups, &initial_members, &options)
+                .and_then(|()| {
+                    application.map_or(Ok(()), |name| node::check_application(self.log, name))
+                });
         }
     }
 }

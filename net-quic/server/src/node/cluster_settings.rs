@@ -3,7 +3,7 @@
 
 use super::config::Config;
 use crate::exit_status::refusal;
-use consensus_core::{NodeId, runtime::Runnable};
+use consensus_core::{Boot, Members, NodeId, runtime::Runnable, service::Service as _};
 use consensus_node_core::{placement::PlacedVisitor, registry::Registry};
 use net_quic::{Client, node};
 use serde_json::Value;
@@ -15,6 +15,9 @@ pub(super) const GROUPS: &str = "groups";
 
 /// Only a cluster without a majority, or with a difference, makes a command wait this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The settings that no configuration file can change.
+const APPLICATION: [&str; 2] = ["application", "application_name"];
 
 type Values = BTreeMap<String, String>;
 
@@ -31,6 +34,62 @@ pub(crate) async fn check_routing(
     check(file, client, &expected.into()).await
 }
 
+/// Like [`check_routing`], and checks that the nodes run this program's store. Another application
+/// would take its operations for commands of its own.
+///
+/// # Errors
+/// A refusal that names the setting.
+pub(crate) async fn check_store<R: Registry>(
+    file: &Path,
+    config: &Config,
+    client: &Client,
+) -> anyhow::Result<()> {
+    let mut expected = Expected::of::<R>(config).application;
+    expected.insert(GROUPS.to_owned(), config.groups.to_string());
+    check(file, client, &expected).await
+}
+
+/// The application that a node with `config` runs. `None` if the file's members or options are
+/// invalid, which other checks report.
+pub(super) fn application<A: Runnable>(
+    config: &Config,
+    options: &A::Options,
+) -> Option<&'static str> {
+    let node = NodeId(config.node);
+    let members = Members::new(config.founders())
+        .or_else(|_| Members::new([node]))
+        .ok()?;
+    A::config(options, &members, node).ok()?;
+    Some(A::service(options, &members, node, Boot(1)).application_name())
+}
+
+/// The settings of a node with `config`.
+struct Expected<'a> {
+    config: &'a Config,
+    protocol: Values,
+    application: Values,
+}
+
+impl<'a> Expected<'a> {
+    fn of<R: Registry>(config: &'a Config) -> Self {
+        let mut expected = Self {
+            config,
+            protocol: Values::new(),
+            application: Values::new(),
+        };
+        super::visit::<R>(config, &mut expected);
+        expected
+    }
+}
+
+impl PlacedVisitor for Expected<'_> {
+    fn visit<A: Runnable>(&mut self, options: A::Options) {
+        self.protocol = node::cluster_settings::<A>(&options);
+        let name = application::<A>(self.config, &options);
+        self.application = name.map(node::application_settings).unwrap_or_default();
+    }
+}
+
 /// Checks every setting that a node started with `config` would compare with its peers.
 ///
 /// # Errors
@@ -40,18 +99,12 @@ pub(super) async fn check_all<R: Registry>(
     config: &Config,
     client: &Client,
 ) -> anyhow::Result<()> {
-    struct Collect(Values);
-    impl PlacedVisitor for Collect {
-        fn visit<A: Runnable>(&mut self, options: A::Options) {
-            self.0 = node::cluster_settings::<A>(&options);
-        }
-    }
     // With another number of groups, the nodes may not have the group that is asked next.
     check_routing(file, config, client).await?;
-    let mut expected = Collect(Values::new());
-    super::visit::<R>(config, &mut expected);
+    let mut expected = Expected::of::<R>(config);
+    expected.protocol.append(&mut expected.application);
     let group = config.group_ids().next().unwrap_or_default();
-    check(file, &client.group(group), &expected.0).await
+    check(file, &client.group(group), &expected.protocol).await
 }
 
 async fn check(file: &Path, client: &Client, expected: &Values) -> anyhow::Result<()> {
@@ -71,12 +124,17 @@ async fn check(file: &Path, client: &Client, expected: &Values) -> anyhow::Resul
             break;
         }
     }
-    match tally.difference() {
-        Some(difference) => Err(refusal(format!(
+    match (tally.other_application.take(), tally.difference()) {
+        (Some(name), Some(_)) => Err(refusal(format!(
+            "{}: the cluster runs the application {name:?}, and this program does not: use the \
+             service's own program, which replaces a disk with `ClusterDir::rejoin`",
+            file.display()
+        ))),
+        (None, Some(difference)) => Err(refusal(format!(
             "{}: {difference}: correct the file, or use that of another node",
             file.display()
         ))),
-        None => Ok(()),
+        (_, None) => Ok(()),
     }
 }
 
@@ -87,6 +145,8 @@ struct Tally {
     /// Nodes that report no other value. Releases before 0.1.2 report none at all.
     compatible: usize,
     differences: Vec<String>,
+    /// The application of a node that differs in it.
+    other_application: Option<String>,
 }
 
 impl Tally {
@@ -95,6 +155,7 @@ impl Tally {
             nodes,
             compatible: 0,
             differences: Vec::new(),
+            other_application: None,
         }
     }
 
@@ -102,7 +163,11 @@ impl Tally {
     fn add(&mut self, node: NodeId, status: &Value, expected: &Values) -> bool {
         let difference = expected.iter().find_map(|(name, here)| {
             let there = status["settings"][name].as_str();
-            let there = there.filter(|there| there != here)?.escape_debug();
+            let there = there.filter(|there| there != here)?;
+            if APPLICATION.contains(&name.as_str()) {
+                self.other_application = Some(there.to_owned());
+            }
+            let there = there.escape_debug();
             Some(format!(
                 "the setting `{name}` is {here} in this file and {there} on node {node}"
             ))

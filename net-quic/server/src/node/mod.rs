@@ -18,7 +18,7 @@ mod revocation;
 mod serve;
 mod stored;
 
-pub(crate) use cluster_settings::check_routing;
+pub(crate) use cluster_settings::{check_routing, check_store};
 pub(crate) use data_directory::advice;
 pub use format::format;
 pub use inspection::{GroupInspection, Inspection};

@@ -5,7 +5,7 @@ use crate::{
     exit_status::{DONE, FAILED, refusal, refused},
     flags::KvFlags,
     node::{
-        check_routing,
+        check_store,
         config::{Config, place_of},
     },
 };
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// A refusal if the operation fails or its outcome is unknown.
-pub(crate) fn kv(flags: &KvFlags) -> anyhow::Result<u8> {
+pub(crate) fn kv<R: crate::Registry>(flags: &KvFlags) -> anyhow::Result<u8> {
     let key = Bytes::copy_from_slice(flags.key.as_bytes());
     let value = flags.value.clone().map(Bytes::from);
     let result = reach::run(async {
@@ -34,7 +34,7 @@ pub(crate) fn kv(flags: &KvFlags) -> anyhow::Result<u8> {
         let place = place_of(&key, config.groups as usize);
         let group = config.group_ids().nth(place).unwrap_or_default();
         let client = reach::client(&flags.reach)?;
-        check_routing(&flags.reach.config, &config, &client).await?;
+        check_store::<R>(&flags.reach.config, &config, &client).await?;
         let client = client.group(group);
         match config.shards {
             None => of_one_log(&client, key, value).await,

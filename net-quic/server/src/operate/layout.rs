@@ -9,9 +9,9 @@ use crate::{
     quoted::quoted,
 };
 use anyhow::Context as _;
-use consensus_core::{GroupId, Members, NodeId, storage::wal};
+use consensus_core::{GroupId, Members, NodeId, service::BUILT_IN_APPLICATION, storage::wal};
 use consensus_node_core::registry::Registry;
-use net_quic::{ClusterDir, HostAddress};
+use net_quic::{ClusterDir, HostAddress, node::stored_application};
 use std::{
     collections::BTreeSet,
     fmt::Write as _,
@@ -47,7 +47,8 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let cluster = ClusterDir::open_or_create(dir, &places).map_err(refused)?;
     let shards = flags.shards.map(|shards| format!("shards = {shards}\n"));
     let settings = shards.unwrap_or_default() + initial_options(name);
-    finish(&cluster, dir, (name, &settings), hosts)?;
+    write_node_files(&cluster, dir, (name, &settings), hosts)?;
+    show_start_commands(dir, hosts);
     if flags.disks_later {
         without_disks(&cluster, dir, hosts.len()).map_err(refused)?;
         crate::output::showln!(
@@ -87,7 +88,8 @@ pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
     Ok(places.collect())
 }
 
-/// Like [`finish`], for a restored or recovered cluster with these groups, in ascending order.
+/// Writes the node files of a restored or recovered cluster with these groups, in ascending order,
+/// and prints how to start its nodes.
 ///
 /// # Errors
 /// A refusal if a file cannot be written.
@@ -106,29 +108,49 @@ pub(super) fn finish_with_groups(
         );
         return Ok(());
     }
-    if count == 1 {
-        return finish(cluster, dir, (algorithm, ""), hosts);
+    let mut settings = String::new();
+    if count > 1 {
+        settings = format!("groups = {count}\n");
+        for node in (1..).map(NodeId).take(hosts.len()) {
+            let data = cluster.data(node);
+            let written = write_number(&data, count);
+            let written = written.with_context(|| format!("cannot write into {}", data.display()));
+            written.map_err(refused)?;
+        }
     }
-    for node in (1..).map(NodeId).take(hosts.len()) {
-        let data = cluster.data(node);
-        let written = write_number(&data, count);
-        let written = written.with_context(|| format!("cannot write into {}", data.display()));
-        written.map_err(refused)?;
+    // The operator's commands accept these files for any application.
+    write_node_files(cluster, dir, (algorithm, &settings), hosts)?;
+    let first = groups.first().copied().unwrap_or_default();
+    let application = stored_application(&cluster.data(NodeId(1)), first).map_err(refused)?;
+    let addresses: Vec<_> = hosts.iter().map(ToString::to_string).collect();
+    let own_program = format!(
+        "start its nodes with your program: give `ClusterDir::open` this directory and the \
+         addresses {}, and run {algorithm} with empty states",
+        addresses.join(",")
+    );
+    match application.as_deref() {
+        Some(BUILT_IN_APPLICATION) => show_start_commands(dir, hosts),
+        Some(name) => crate::output::showln!(
+            "{} holds a new cluster of the application {name:?}; {own_program}",
+            dir.display()
+        ),
+        None => {
+            crate::output::showln!(
+                "the data does not name its application; if it is that of your own service, skip \
+                 the commands below, and {own_program}"
+            );
+            show_start_commands(dir, hosts);
+        }
     }
-    finish(
-        cluster,
-        dir,
-        (algorithm, &format!("groups = {count}\n")),
-        hosts,
-    )
+    Ok(())
 }
 
-/// Writes the nodes' configuration files into a cluster's directory, and prints the commands to
-/// start them. `settings` are further lines for every file.
+/// Writes the nodes' configuration files into a cluster's directory.
+/// `settings` are further lines for every file.
 ///
 /// # Errors
 /// A refusal if a file cannot be written.
-fn finish(
+fn write_node_files(
     cluster: &ClusterDir,
     dir: &Path,
     (algorithm, settings): (&str, &str),
@@ -154,13 +176,16 @@ fn finish(
         let file = dir.join(format!("node-{node}.toml"));
         crate::output::write_file(&file, &text)?;
     }
+    Ok(())
+}
+
+fn show_start_commands(dir: &Path, hosts: &[HostAddress]) {
     crate::output::showln!("{} holds a new cluster; start its nodes:", dir.display());
-    for (node, _) in nodes() {
+    for node in 1..=hosts.len() {
         let config = dir.join(format!("node-{node}.toml"));
         let config = config.display().to_string();
         crate::output::showln!("  {} node --config {}", program::name(), quoted(&config));
     }
-    Ok(())
 }
 
 /// A node's listen address: its own IP address or, if it has a host name, all IPv4 and IPv6

@@ -33,7 +33,7 @@ pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
 /// # Errors
 /// A refusal when a file cannot be read.
 pub(super) fn service(directory: &Path, at: &[NodeAt]) -> anyhow::Result<Client> {
-    // Check first: `ClusterDir` would create a missing directory, and a new cluster in it.
+    // Checked here, in order to name the files that an operator needs.
     let authority = directory.join("ca.pem");
     let is_there = authority.try_exists().map_err(|error| {
         // The directory belongs to the service's user, and others may lack access.
@@ -46,8 +46,8 @@ pub(super) fn service(directory: &Path, at: &[NodeAt]) -> anyhow::Result<Client>
             directory.display()
         )));
     }
-    // Set the addresses afterwards, because `open_or_create` does not accept host names.
-    let cluster = ClusterDir::open_or_create(directory, &[]).map_err(refused)?;
+    // Set the addresses afterwards, because `open` does not accept host names.
+    let cluster = ClusterDir::open(directory, &[]).map_err(refused)?;
     let client = cluster.operator().map_err(refused)?;
     for (node, host) in numbered(at) {
         client.set_host(node, host);

@@ -132,6 +132,8 @@ pub(in crate::node) struct ReplicaPlan {
     pub(super) joined: Option<JoinRecord>,
     pub(super) runtime: runtime::Options,
     pub(super) cluster_settings: Values,
+    /// The settings that name the application. Empty until the service has been created.
+    pub(super) application: Values,
     pub(super) has_valid_options: bool,
     /// Some member of the group runs a replica that elects a leader, and so may quiesce.
     pub(super) may_quiesce: bool,
@@ -191,6 +193,7 @@ impl ReplicaPlan {
                 ..request.runtime
             },
             cluster_settings,
+            application: Values::new(),
             has_valid_options,
             may_quiesce,
         })

@@ -11,13 +11,13 @@ use super::{
 };
 use crate::{
     node::{
-        GROUP, LogProtocol, ReplicaNode, RunningNode, StartError,
+        GROUP, LogProtocol, ReplicaNode, RunningNode, StartError, application_settings,
         assembly::{Assembly, Ended, MakeService, any_service, replica_service},
         calls::Calls,
         durability::run_blocking,
         founding,
         inspect::StatusSource,
-        replica, session_limit,
+        replica, service_options, session_limit,
     },
     transport::{
         snapshots::{LimitQuery, SessionLimit, SnapshotTransfers},
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 use consensus_core::{
-    Boot, GroupId, Lsn, Members, NodeId, StateMachine,
+    Boot, Contract, GroupId, Lsn, Members, NodeId, StateMachine,
     admission::Roster,
     runtime::{self, Runnable, close_aside},
     service::{Service, replicated_log::Limits},
@@ -172,6 +172,9 @@ impl Host {
         let (inner, group) = (&self.inner, plan.group);
         let context = &inner.node_context;
         let frame_bytes_max = context.endpoint.frame_bytes_max();
+        let members = &plan.expected.initial_members;
+        let requested = service_options::requested::<A>(&protocol, members, context.node);
+        let limits = service_options::log_limits(requested, limits);
         let limits = replica::fitted_limits(limits, frame_bytes_max, &inner.durability);
         let directory = inner.directory.as_ref().map(|root| root.group(group));
         let asks = match (plan.joins(), context.tenancy) {
@@ -206,11 +209,25 @@ impl Host {
             .validate(&self.inner, &pending.plan, &|expected, found| {
                 founding::initial_members::<A>(expected, &protocol, found)
             })?;
+        let context = &self.inner.node_context;
+        let protocol = A::within(protocol, context.endpoint.frame_bytes_max() as usize);
+        let plan = &mut pending.plan;
+        let service = service(
+            &protocol,
+            &plan.expected.initial_members,
+            context.node,
+            context.boot,
+        );
+        plan.application = application_settings(service.application);
+        // The participants of a transaction may each have another kind of resource.
+        if A::CONTRACT != Contract::AtomicCommit {
+            plan.cluster_settings.extend(plan.application.clone());
+        }
         let Prepared {
             assembly,
             registration,
         } = self.prepare(pending, limit).await?;
-        let (context, group) = (&self.inner.node_context, assembly.group);
+        let group = assembly.group;
         let inbox = runtime::inbox::<A::Message>(&assembly.reports, &assembly.options);
         let transport = connect(&registration.wiring, inbox.clone());
         let started = assembly.run(protocol, context.clone(), inbox, transport, service);

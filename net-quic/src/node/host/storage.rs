@@ -143,7 +143,9 @@ impl ReplicaStorage {
         // Invalid options are reported when the protocol starts, and must not be stored.
         if let Some(root) = host.directory.as_ref().filter(|_| plan.has_valid_options) {
             let has_records = self.own_last() > Lsn::ZERO;
-            permanent::store(&root.group(plan.group), &plan.cluster_settings, has_records)?;
+            let mut settings = plan.cluster_settings.clone();
+            settings.extend(plan.application.clone());
+            permanent::store(&root.group(plan.group), &settings, has_records)?;
         }
         // Before the `founding` file, which without this record looks like that of release 0.1.2.
         self.record_arrival(host, plan)?;

@@ -21,9 +21,14 @@ pub(super) fn make<A: Runnable>(
         .segments
         .iter()
         .any(|segment| segment.sealed && !segment.records.is_empty());
+    // A restore stores only the application.
+    let stored = std::fs::read(data.join("settings")).ok()?;
+    let has_started = stored
+        .windows(name.len())
+        .any(|bytes| bytes == name.as_bytes());
     let is_mistake = cluster.hosted.is_none()
         && has_records
-        && data.join("settings").exists()
+        && has_started
         && cluster_settings::<A>(&settings.protocol) != before;
     is_mistake.then_some("a start with another permanent setting")
 }

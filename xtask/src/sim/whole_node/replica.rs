@@ -111,6 +111,11 @@ impl StateMachine for Store {
         result
     }
 
+    /// That of the built-in service, whose wrong starts must be rejected for their own mistake.
+    fn application_name(&self) -> &'static str {
+        lock(&self.state).data.application_name()
+    }
+
     fn end_batch(&mut self) {
         if let Some(file) = &self.file {
             lock(file).written = lock(&self.state).clone();

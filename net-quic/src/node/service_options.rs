@@ -1,0 +1,87 @@
+//! Some of a protocol's options configure its built-in service. A node with another service applies
+//! them to that service, or warns that it cannot.
+
+use super::{RunningNode, Settings, StartError, assembly::UnboundService, start_dedicated};
+use consensus_core::{
+    Boot, Members, NodeId,
+    contract::atomic_commit::{Event, Request},
+    runtime::Runnable,
+    service::{
+        Service as _, ServiceLimits, atomic_commit,
+        external::{ExternalService, Resource},
+        replicated_log::Limits,
+    },
+};
+
+/// The snapshot interval of a [`ClusterDir`](crate::ClusterDir), in bytes of commands.
+pub(crate) const SNAPSHOT_BYTES: usize = 64 << 20;
+/// The most transactions for which clients may wait at one participant.
+const TRANSACTIONS_MAX: usize = 1024;
+/// The most applied outcomes that a participant retains in its log.
+const OUTCOMES_MAX: usize = 1024;
+
+/// The limits that `options` give the built-in service, unless they are its defaults.
+pub(super) fn requested<A: Runnable>(
+    options: &A::Options,
+    members: &Members,
+    node: NodeId,
+) -> Option<ServiceLimits> {
+    let limits =
+        |options: &A::Options| A::service(options, members, node, Boot(1)).configured_limits();
+    limits(options).filter(|requested| Some(*requested) != limits(&A::Options::default()))
+}
+
+pub(super) fn warn_if_unused(requested: Option<ServiceLimits>, used: Option<ServiceLimits>) {
+    if let Some(requested) = requested.filter(|_| requested != used) {
+        tracing::warn!(
+            "some of the protocol's options configure only its built-in service, which this node \
+             does not run; configure the node's own service instead: {requested:?}"
+        );
+    }
+}
+
+/// Completes the `limits` of a state machine with the `requested` ones.
+pub(super) fn log_limits(requested: Option<ServiceLimits>, mut limits: Limits) -> Limits {
+    let Some(ServiceLimits::Log(requested)) = requested else {
+        return limits;
+    };
+    limits.reads_anywhere |= requested.reads_anywhere;
+    if limits.unrest.every == 0 {
+        limits.unrest = requested.unrest;
+    }
+    match (requested.snapshot_bytes, limits.snapshot_bytes) {
+        (0, _) => {}
+        (option, 0 | SNAPSHOT_BYTES) => limits.snapshot_bytes = option,
+        (option, limit) if option != limit => tracing::warn!(
+            "`snapshot_bytes` is {option} in the protocol's options and {limit} in the service's \
+             limits, which take precedence: set only one of them"
+        ),
+        _ => {}
+    }
+    limits
+}
+
+/// Starts a node whose participant is `resource`.
+pub(crate) async fn start_participant<A: Runnable<Request = Request, Event = Event>>(
+    settings: Settings<A>,
+    resource: impl Resource + 'static,
+) -> Result<RunningNode<A>, StartError> {
+    let service = |options: &A::Options, members: &Members, node, _: Boot| {
+        let (requested, mut used) = (
+            requested::<A>(options, members, node),
+            atomic_commit::Limits::default(),
+        );
+        let mut calls_max = TRANSACTIONS_MAX;
+        if let Some(ServiceLimits::Commit(limits)) = requested
+            && limits.calls_max != used.calls_max
+        {
+            (calls_max, used.calls_max) = (limits.calls_max, limits.calls_max);
+        }
+        // The other limits are those of the bank.
+        warn_if_unused(requested, Some(ServiceLimits::Commit(used)));
+        // The protocol knows which node coordinates.
+        let service = ExternalService::new(None, resource, calls_max, OUTCOMES_MAX);
+        UnboundService::new(Box::new(service))
+    };
+    start_dedicated(settings, service).await
+}

@@ -1,0 +1,167 @@
+//! A cluster knows its application: in its directories, between its nodes, and in its backups.
+#![allow(clippy::unwrap_used)]
+
+use bytes::Bytes;
+use consensus_core::{
+    GroupId, Index, NodeId, StateMachine, kv::store::KeyValue, service::CUSTOM_APPLICATION,
+};
+use net_quic::{
+    ClusterDir,
+    node::{self, ReplicaNode, ReplicaSettings, StartError},
+    recovery::{self, RecoveryOptions, Source, Survivor},
+    simulation::{Simulation, World},
+};
+use raft::Raft;
+use std::{fmt::Debug, fs, iter, net::SocketAddr, time::Duration};
+
+const FIRST: NodeId = NodeId(1);
+
+struct Named(&'static str);
+
+impl StateMachine for Named {
+    fn application_name(&self) -> &'static str {
+        self.0
+    }
+
+    fn apply(&mut self, _: Index, _: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    type Snapshot = iter::Empty<Bytes>;
+
+    fn snapshot(&self) -> Self::Snapshot {
+        iter::empty()
+    }
+
+    fn restore(&mut self, _: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
+        Ok(())
+    }
+}
+
+fn addresses(nodes: u16) -> Vec<SocketAddr> {
+    (1..=nodes)
+        .map(|node| ([127, 0, 0, 1], 7000 + node).into())
+        .collect()
+}
+
+/// A cluster on the loopback address of the simulated test machine.
+pub(crate) fn create(world: &World, nodes: u16) -> ClusterDir {
+    ClusterDir::open_or_create(&world.root().join("cluster"), &addresses(nodes)).unwrap()
+}
+
+async fn start(cluster: &ClusterDir, name: &'static str) -> Result<ReplicaNode<Raft>, StartError> {
+    let node = cluster.start(FIRST, Named(name)).await?;
+    node.wait_until_ready().await.unwrap();
+    Ok(node)
+}
+
+#[track_caller]
+fn assert_belongs_to(name: &str, started: Result<impl Debug, StartError>) {
+    let is_rejected =
+        matches!(&started, Err(StartError::OtherApplication { stored, .. }) if stored == name);
+    assert!(is_rejected, "{started:?}");
+}
+
+#[test]
+fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
+    Simulation::new(1).check(async |world| {
+        let cluster = create(&world, 1);
+        let run = async |name| {
+            start(&cluster, name)
+                .await
+                .unwrap()
+                .shutdown()
+                .await
+                .unwrap()
+        };
+        run(CUSTOM_APPLICATION).await;
+        // Release 0.1.2 did not write this file.
+        fs::remove_file(cluster.data(FIRST).join("settings")).unwrap();
+        run(CUSTOM_APPLICATION).await;
+        assert_belongs_to(
+            CUSTOM_APPLICATION,
+            node::start::<Raft>(cluster.settings(FIRST).unwrap()).await,
+        );
+        run("orders").await;
+        run(CUSTOM_APPLICATION).await;
+        assert_belongs_to("orders", start(&cluster, "billing").await);
+        run("orders").await;
+    });
+}
+
+#[test]
+fn each_group_of_a_host_has_its_own_application() {
+    Simulation::new(1).check(async |world| {
+        let cluster = create(&world, 1);
+        let host = cluster
+            .start_host(cluster.host_settings(FIRST).unwrap())
+            .await
+            .unwrap();
+        let start = |group, name| {
+            let settings = ReplicaSettings::<Raft>::new(GroupId(group), [FIRST]);
+            host.start_replica(settings, cluster.log_limits(), Named(name))
+        };
+        for (group, name) in [(1, "orders"), (2, "billing")] {
+            let replica = start(group, name).await.unwrap();
+            replica.wait_until_ready().await.unwrap();
+            replica.shutdown().await.unwrap();
+        }
+        assert_belongs_to("orders", start(1, "billing").await);
+        start(1, "orders").await.unwrap();
+    });
+}
+
+#[test]
+fn the_built_in_store_gets_no_entry_of_a_service() {
+    Simulation::new(1).check(async |world| {
+        let cluster = create(&world, 3);
+        let store = cluster
+            .start::<Raft, _>(NodeId(3), KeyValue::default())
+            .await
+            .unwrap();
+        let unnamed = cluster
+            .start::<Raft, _>(NodeId(2), Named(CUSTOM_APPLICATION))
+            .await
+            .unwrap();
+        let _named = start(&cluster, "orders").await.unwrap();
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert!(unnamed.progress().applied > Index::ZERO);
+        assert_eq!(store.progress().applied, Index::ZERO);
+    });
+}
+
+#[test]
+fn restored_and_recovered_clusters_keep_the_application() {
+    Simulation::new(1).check(async |world| {
+        let cluster = create(&world, 1);
+        start(&cluster, "orders")
+            .await
+            .unwrap()
+            .shutdown()
+            .await
+            .unwrap();
+        // It has no snapshot yet.
+        let survivors = [Survivor::read::<Raft>(&cluster.data(FIRST)).unwrap()];
+        let node = start(&cluster, "orders").await.unwrap();
+        let backup = node.backup(&world.root().join("backup")).await.unwrap();
+        node.shutdown().await.unwrap();
+        for (name, source) in [
+            ("restored", Source::Backup(&backup)),
+            ("recovered", Source::Survivors(&survivors)),
+        ] {
+            let (dir, options) = (world.root().join(name), RecoveryOptions::default());
+            let new =
+                recovery::create_cluster::<Raft>(source, &dir, &addresses(1), options).unwrap();
+            assert_belongs_to(
+                "orders",
+                node::start::<Raft>(new.settings(FIRST).unwrap()).await,
+            );
+            start(&new, "orders")
+                .await
+                .unwrap()
+                .shutdown()
+                .await
+                .unwrap();
+        }
+    });
+}

@@ -1,0 +1,95 @@
+//! Options of the protocol that configure the service, on every way to start a node.
+#![allow(clippy::unwrap_used)]
+
+use crate::application_names::create;
+use consensus_core::{
+    GroupId, NodeId,
+    kv::{self, store::KeyValue},
+    service::{
+        Answer,
+        replicated_log::{Limits, LogService},
+    },
+};
+use net_quic::{
+    node::{self, ReplicaSettings},
+    simulation::Simulation,
+};
+use raft::Raft;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn options() -> raft::Options {
+    raft::Options {
+        reads_anywhere: true,
+        snapshot_bytes: 1000,
+        ..raft::Options::default()
+    }
+}
+
+#[test]
+fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
+    Simulation::new(1).check(async |world| {
+        let (cluster, ids) = (create(&world, 3), [1, 2, 3].map(NodeId));
+        let settings = |id| node::Settings::<Raft> {
+            protocol: options(),
+            ..cluster.settings(id).unwrap()
+        };
+        let host = cluster
+            .start_host(cluster.host_settings(ids[2]).unwrap())
+            .await
+            .unwrap();
+        let mut hosted = ReplicaSettings::<Raft>::new(GroupId(0), ids);
+        hosted.protocol = options();
+        let (limits, store) = (cluster.log_limits(), KeyValue::default);
+        let nodes = [
+            cluster.start_with(settings(ids[0]), limits, store()).await,
+            node::start_replica(settings(ids[1]), Limits::default(), store()).await,
+            host.start_replica(hosted, limits, store()).await,
+        ]
+        .map(Result::unwrap);
+        for node in &nodes {
+            node.wait_until_ready().await.unwrap();
+        }
+        let client = cluster.client().unwrap();
+        let mut session = client.session(TIMEOUT).await.unwrap();
+        session.call(kv::put(b"key", &[0; 2000])).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        for node in &nodes {
+            let read = client
+                .read_at(
+                    node.id(),
+                    kv::encode(&kv::Operation::Get { key: "key".into() }),
+                    TIMEOUT,
+                )
+                .await;
+            assert!(matches!(read, Ok(Answer::Done(_))), "{read:?}");
+            assert!(node.snapshots().kept > 0, "{node:?}");
+        }
+    });
+}
+
+#[test]
+fn an_option_that_has_no_effect_is_logged() {
+    let outcome = Simulation::new(1).traced(true).run(async |world| {
+        let cluster = create(&world, 3).with_snapshot_every(5000);
+        let settings = |id| node::Settings::<Raft> {
+            protocol: options(),
+            ..cluster.settings(NodeId(id)).unwrap()
+        };
+        cluster
+            .start_with(settings(1), cluster.log_limits(), KeyValue::default())
+            .await
+            .unwrap();
+        let service = LogService::new(NodeId(2), KeyValue::default(), Limits::default());
+        node::start_with(settings(2), |_, _, _, _| Box::new(service))
+            .await
+            .unwrap();
+        node::start(settings(3)).await.unwrap();
+    });
+    outcome.result.unwrap();
+    for warning in ["set only one of them", "only its built-in service"] {
+        let lines = outcome.trace.iter().filter(|line| line.contains(warning));
+        assert_eq!(lines.count(), 1, "{warning}");
+    }
+}

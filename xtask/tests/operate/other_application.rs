@@ -1,0 +1,77 @@
+//! The server and the commands of its store, on the cluster of a user's service.
+
+use super::{
+    cluster::{TestDir, listed, places},
+    service::Count,
+};
+use consensus_core::NodeId;
+use net_quic::{ClusterDir, Role};
+use raft::Raft;
+use std::time::Duration;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
+    let (directory, addresses) = (TestDir::new("other-application"), places(3));
+    let run = |status, line: &str| {
+        let arguments: Vec<_> = line.split(' ').collect();
+        tokio::task::block_in_place(|| directory.ended(status, &arguments))
+    };
+    let start_and_count = async |name, expected| {
+        let cluster = ClusterDir::open(&directory.0.join(name), &addresses).unwrap();
+        let mut nodes = Vec::new();
+        for id in [1, 2].map(NodeId) {
+            nodes.push(
+                cluster
+                    .start::<Raft, _>(id, Count::default())
+                    .await
+                    .unwrap(),
+            );
+        }
+        let client = cluster.client().unwrap();
+        let mut session = client.session(Duration::from_secs(60)).await.unwrap();
+        assert_eq!(session.call("count").await.unwrap(), expected);
+        nodes
+    };
+    let assert_rejected = |line| {
+        let output = run(2, line);
+        assert!(output.contains("the application \"custom\""), "{output}");
+    };
+    run(0, &format!("init old --at {}", listed(&addresses)));
+    let nodes = start_and_count("old", "1").await;
+    assert_rejected("node --config old/node-3.toml --rejoin old");
+    assert_rejected("kv key value --config old/node-1.toml");
+    nodes[0].wait_until_ready().await.unwrap();
+    nodes[0].backup(&directory.0.join("backup")).await.unwrap();
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+
+    let output = run(
+        0,
+        &format!("restore backup new --at {}", listed(&addresses)),
+    );
+    assert!(
+        output.contains("ClusterDir::open") && !output.contains("--config"),
+        "{output}"
+    );
+    assert_rejected("node --config new/node-3.toml --check");
+    assert_rejected("node --config new/node-3.toml");
+    start_and_count("new", "2").await;
+}
+
+#[test]
+fn a_node_that_joins_elsewhere_is_issued_a_certificate_once() {
+    let directory = TestDir::new("add-node");
+    let add_node = ["certs", "cluster", "--add-node", "4"];
+    directory.ended(2, &add_node);
+    directory.ended(0, &["certs", "cluster"]);
+    directory.ended(0, &add_node);
+    let cluster = ClusterDir::open(&directory.0.join("cluster"), &[]).unwrap();
+    let name = |node| cluster.identity(Role::Node(NodeId(node))).unwrap().name();
+    assert_eq!(
+        (name(4).cluster, name(4).role),
+        (name(1).cluster, Role::Node(NodeId(4)))
+    );
+    let output = directory.ended(2, &add_node);
+    assert!(output.contains("node-4.pem already exists"), "{output}");
+}
