@@ -148,6 +148,9 @@ fn program(root: &Path) -> anyhow::Result<PathBuf> {
     for setting in ["LTO", "CODEGEN_UNITS", "DEBUG", "OPT_LEVEL"] {
         cargo.env_remove(format!("CARGO_PROFILE_RELEASE_{setting}"));
     }
+    // The user's flags, such as `-C target-cpu=native`, are for this machine. An empty value of this
+    // variable overrides all other sources of flags.
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", "");
     let status = cargo
         .status()
         .context("cannot start cargo")

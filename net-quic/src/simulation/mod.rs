@@ -4,7 +4,7 @@
 //! sockets, clocks, random numbers, threads and file system calls are replaced. Start with
 //! [`TestCluster`], which has an example. [`World`] runs any other program.
 //!
-//! The build needs `--cfg tokio_unstable`, because tokio's random choices cannot be seeded
+//! Exact replay needs `--cfg tokio_unstable`, because tokio's random choices cannot be seeded
 //! otherwise. Add this to `.cargo/config.toml`:
 //!
 //! ```toml
@@ -30,6 +30,7 @@ mod process;
 mod scheduler;
 mod state;
 mod trace;
+mod unseeded;
 mod world;
 
 pub use cluster::TestCluster;
@@ -46,6 +47,7 @@ pub struct Simulation {
     is_traced: bool,
     time_limit: Duration,
     planted_bug: Option<NodeBug>,
+    seeds_runtime: bool,
 }
 
 /// The result of a run.
@@ -55,7 +57,7 @@ pub struct Outcome<T> {
     /// The value of the test, or the reason why it did not finish.
     pub result: Result<T, Failure>,
     /// A hash of every packet's time, addresses and length, every file operation and every log
-    /// line. Two runs of a seed have the same digest.
+    /// line. Two runs of a seed have the same digest, if it [replays](Simulation::REPLAYS_EXACTLY).
     pub digest: u64,
     /// Faults, notes and the nodes' logs. Empty unless the run was [traced](Simulation::traced).
     pub trace: Vec<String>,
@@ -100,6 +102,7 @@ pub enum Failure {
     #[error("the test has not finished after {0:?} of virtual time")]
     TimeLimit(Duration),
     /// The build lacks `--cfg tokio_unstable`.
+    #[deprecated(note = "a simulation runs without the flag: see `Simulation::REPLAYS_EXACTLY`")]
     #[error(
         "a simulation needs `--cfg tokio_unstable`: add it to `build.rustflags` in \
          .cargo/config.toml, or to RUSTFLAGS if that variable is set"
@@ -111,6 +114,10 @@ pub enum Failure {
 }
 
 impl Simulation {
+    /// Whether the build has `--cfg tokio_unstable`. Without it, two runs of a seed differ, and a
+    /// panic fails a run even if the program catches it.
+    pub const REPLAYS_EXACTLY: bool = cfg!(tokio_unstable);
+
     /// A run in which `seed` decides every delay, fault and random number.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
@@ -119,6 +126,7 @@ impl Simulation {
             is_traced: false,
             time_limit: Duration::from_secs(3600),
             planted_bug: None,
+            seeds_runtime: Self::REPLAYS_EXACTLY,
         }
     }
 
@@ -179,7 +187,11 @@ impl Simulation {
         let outcome = self.clone().traced(true).run(test);
         outcome.result.unwrap_or_else(|failure| {
             let trace = outcome.trace.join("\n");
-            panic!("{trace}\nseed {}: {failure}", self.seed)
+            let hint = match self.seeds_runtime {
+                true => "",
+                false => "\nseeds replay only in a build with `--cfg tokio_unstable`",
+            };
+            panic!("{trace}\nseed {}: {failure}{hint}", self.seed)
         })
     }
 }

@@ -4,6 +4,7 @@ use super::{
     Failure,
     disk::{Disk, SimulatedFiles},
     state::{State, TICK, lock},
+    unseeded::{Sampler, take_panic},
 };
 use consensus_core::{
     NodeId,
@@ -216,6 +217,8 @@ pub(super) struct Process {
     main: JoinHandle<Result<(), String>>,
     /// Time that the monotonic clock has to catch up on after a pause.
     missed: Duration,
+    /// Only if the runtime is not seeded.
+    sampler: Option<Arc<Sampler>>,
 }
 
 impl Process {
@@ -224,13 +227,19 @@ impl Process {
         builder.enable_time().start_paused(true);
         let observed = Arc::clone(&context);
         builder.on_thread_start(move || observed.has_started_thread.store(true, Relaxed));
-        let local = seed_runtime(&mut builder, &context)?;
+        // Drawn in every build, so that a seed begins with the same faults.
+        let seed = context.state.random(0..=u64::MAX);
+        let (local, sampler) = match context.state.seeds_runtime {
+            true => (seed_runtime(&mut builder, &context, seed), None),
+            false => (LocalSet::new(), Some(Sampler::current()?)),
+        };
         let runtime = builder.build()?;
         Ok(Self {
             main: local.spawn_local(main),
             executor: Some((local, runtime)),
             context,
             missed: Duration::ZERO,
+            sampler,
         })
     }
 
@@ -249,12 +258,20 @@ impl Process {
         }
         let (local, runtime) = self.executor.as_ref().expect("the process is running");
         let (missed, main) = (std::mem::take(&mut self.missed), &mut self.main);
+        let sampler = self.sampler.as_deref();
         let tick = async {
             if !missed.is_zero() {
                 time::advance(missed).await;
             }
             context.step_workers(false);
-            time::sleep(TICK).await;
+            match sampler {
+                Some(sampler) if sampler.completes(time::sleep(TICK)).await => {}
+                Some(_) => {
+                    context.polls.store(u64::MAX, Relaxed);
+                    panic!("the tasks never wait");
+                }
+                None => time::sleep(TICK).await,
+            }
             match main.is_finished() {
                 true => Some(main.await),
                 false => None,
@@ -262,10 +279,14 @@ impl Process {
         };
         context.polls.store(0, Relaxed);
         let run = AssertUnwindSafe(|| local.block_on(runtime, tick));
+        let last_panic = || sampler.and_then(|_| take_panic());
+        // An earlier panic is not that of this process.
+        last_panic();
         let ran = platform::enter(Arc::clone(context) as _, || catch_unwind(run));
+        let panic = last_panic();
         match ran.map(Option::transpose) {
             _ if context.has_started_thread.load(Relaxed) => Err(Failure::Thread(machine)),
-            Ok(Ok(result)) => Ok(result),
+            Ok(Ok(result)) if panic.is_none() => Ok(result),
             // The code after a crash point sees errors that no real disk returns.
             _ if !context.is_alive() => Ok(None),
             _ if context.polls.load(Relaxed) > POLLS_PER_TICK_MAX => {
@@ -275,7 +296,7 @@ impl Process {
                 let last_error = lock(&context.state.trace).last_errors.remove(&machine);
                 Err(Failure::Panic {
                     machine,
-                    last_error: last_error.unwrap_or_else(|| "none".to_owned()),
+                    last_error: last_error.or(panic).unwrap_or_else(|| "none".to_owned()),
                 })
             }
         }
@@ -284,10 +305,9 @@ impl Process {
 
 /// Seeds tokio's random choices, and makes a panic in any task end the process.
 #[cfg(tokio_unstable)]
-fn seed_runtime(builder: &mut Builder, context: &Arc<Context>) -> Result<LocalSet, Failure> {
+fn seed_runtime(builder: &mut Builder, context: &Arc<Context>, seed: u64) -> LocalSet {
     use tokio::runtime::{RngSeed, UnhandledPanic};
-    let seed = context.state.random(0..=u64::MAX).to_le_bytes();
-    builder.rng_seed(RngSeed::from_bytes(&seed));
+    builder.rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()));
     builder.unhandled_panic(UnhandledPanic::ShutdownRuntime);
     let context = Arc::clone(context);
     builder.on_before_task_poll(move |_| {
@@ -296,12 +316,12 @@ fn seed_runtime(builder: &mut Builder, context: &Arc<Context>) -> Result<LocalSe
     });
     let mut local = LocalSet::new();
     local.unhandled_panic(UnhandledPanic::ShutdownRuntime);
-    Ok(local)
+    local
 }
 
 #[cfg(not(tokio_unstable))]
-fn seed_runtime(_: &mut Builder, _: &Arc<Context>) -> Result<LocalSet, Failure> {
-    Err(Failure::Unseeded)
+fn seed_runtime(_: &mut Builder, _: &Arc<Context>, _: u64) -> LocalSet {
+    LocalSet::new()
 }
 
 impl Drop for Process {

@@ -23,6 +23,7 @@ pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
     let trace = Trace::new(root, simulation.is_traced);
     let mut state = State::new(simulation.seed, trace);
     state.planted_bug = simulation.planted_bug;
+    state.seeds_runtime = simulation.seeds_runtime;
     let state = Arc::new(state);
     let world = World::new(Arc::clone(&state), root.to_owned());
     let result = directory.map_err(Failure::Io).and_then(|_directory| {

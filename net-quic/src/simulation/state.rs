@@ -25,6 +25,8 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub(super) struct State {
     pub(super) planted_bug: Option<NodeBug>,
+    /// Whether tokio's random choices come from the seed too.
+    pub(super) seeds_runtime: bool,
     /// Whether QUIC may probe for a larger packet size. Most seeds keep the initial size, because
     /// parsing the probes' padding takes a sixth of a run.
     pub(super) discovers_mtu: bool,
@@ -41,6 +43,7 @@ impl State {
         let mut rng = Pcg64::seed_from_u64(seed);
         Self {
             planted_bug: None,
+            seeds_runtime: false,
             discovers_mtu: rng.random_ratio(1, 8),
             ticks: AtomicU64::new(0),
             origin: Instant::now(),

@@ -37,6 +37,7 @@ fn writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs `--cfg tokio_unstable`")]
 fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
     let traced = Simulation::new(1).traced(true);
     let [first, second] = [(); 2].map(|()| writes_under_faults(&traced));

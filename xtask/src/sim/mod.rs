@@ -106,6 +106,13 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         );
         status = FAILED;
     }
+    let needs_replay = status == FAILED || flags.seed.is_some();
+    if flags.whole_node && needs_replay && !net_quic::simulation::Simulation::REPLAYS_EXACTLY {
+        crate::output::eshowln!(
+            "note: this build does not replay whole-node seeds exactly; add `--cfg tokio_unstable` \
+             to RUSTFLAGS"
+        );
+    }
     for run in &all.runs {
         let missed = run.never_reached().join(", ");
         if flags.require_situations && !missed.is_empty() {

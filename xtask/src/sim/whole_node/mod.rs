@@ -223,12 +223,21 @@ fn is_about_atomicity(violation: &Violation) -> bool {
     ["atomicity", "told_is_done"].contains(&violation.property)
 }
 
+/// Whether the real machine has run out of space, memory or threads.
+fn is_exhaustion(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{OutOfMemory, QuotaExceeded, StorageFull, WouldBlock};
+    matches!(
+        error.kind(),
+        StorageFull | QuotaExceeded | OutOfMemory | WouldBlock
+    )
+}
+
 fn violation_of(failure: &Failure, has_started: bool) -> Violation {
     let property = match failure {
         Failure::Panic { .. } => "panic",
         Failure::Exited { .. } => "no_unexplained_exit",
         Failure::Livelock(_) | Failure::TimeLimit(_) => "liveness",
-        Failure::Unseeded => MACHINE,
+        Failure::Io(error) if is_exhaustion(error) => MACHINE,
         Failure::Io(_) if !has_started => MACHINE,
         _ => "simulation",
     };
