@@ -1,15 +1,34 @@
 //! A ready-made cluster for the test of a replicated service.
 
-use super::{Node, World};
+use super::{
+    Node, World,
+    observed::{AnyState, Fingerprint, Observed},
+    state::lock,
+};
 use crate::{Client, ClusterDir, node::LogProtocol};
 use consensus_core::{Index, NodeId, StateMachine, runtime::ReplicaWatch};
-use std::{cell::RefCell, collections::BTreeMap, error::Error, rc::Rc, time::Duration};
-use tokio::time::sleep;
+use std::{
+    any::Any,
+    cell::RefCell,
+    collections::BTreeMap,
+    error::Error,
+    fmt::Debug,
+    rc::Rc,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+use tokio::time::{sleep, timeout};
 
 /// Small, so that short tests take snapshots and restart from them.
 const SNAPSHOT_BYTES: usize = 4 << 10;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait for one leader, which may have been deposed.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The state is weak, so that it is dropped with its process.
+type Replica = (ReplicaWatch, Weak<dyn AnyState>);
+type States = Vec<(NodeId, Arc<dyn AnyState>)>;
 
 /// Replicas of a state machine in a [`Simulation`](super::Simulation).
 ///
@@ -42,7 +61,7 @@ pub struct TestCluster {
     world: World,
     dir: ClusterDir,
     /// The replica of each running process.
-    replicas: Rc<RefCell<BTreeMap<NodeId, ReplicaWatch>>>,
+    replicas: Rc<RefCell<BTreeMap<NodeId, Replica>>>,
 }
 
 impl TestCluster {
@@ -82,9 +101,13 @@ impl TestCluster {
         state: S,
     ) -> Result<(), Box<dyn Error>> {
         let id = node.id();
-        let mut replica = self.dir.start::<A, S>(id, state).await?;
+        let state = Arc::new(Mutex::new(state));
+        let observed: Weak<Mutex<S>> = Arc::downgrade(&state);
+        let mut replica = self.dir.start::<A, _>(id, Observed(state)).await?;
         let watch = replica.watch().clone();
-        self.replicas.borrow_mut().insert(id, watch.clone());
+        self.replicas
+            .borrow_mut()
+            .insert(id, (watch.clone(), observed));
         let _registration = Registration(self, id);
         node.report_leadership(move || {
             let leadership = watch.progress().leadership;
@@ -123,21 +146,106 @@ impl TestCluster {
         }
     }
 
-    /// Waits until a node leads and all nodes that are not stopped have applied the log up to the
-    /// same index, and returns that index.
+    /// Waits until a node leads and all nodes that are not stopped have applied the committed log.
+    /// Then compares their [checksums](StateMachine::checksum), or without those the bytes of their
+    /// snapshots, and returns the index.
+    ///
+    /// # Panics
+    /// If two replicas differ, or cannot be compared.
     pub async fn converge(&self) -> Index {
+        let (index, states) = self.converged_states().await;
+        let mut fingerprints = states
+            .iter()
+            .map(|(node, state)| match state.fingerprint() {
+                Ok(fingerprint) => (node, fingerprint),
+                Err(error) => fail(format!("node {node} cannot be compared: {error}")),
+            });
+        if let Some((first, expected)) = fingerprints.next()
+            && let Some((node, _)) = fingerprints.find(|(_, found)| *found != expected)
+        {
+            let difference = match expected {
+                Fingerprint::Checksum(_) => "checksums",
+                Fingerprint::Snapshot(_) => {
+                    "snapshots; if these vary for equal states, as with a `HashMap`, the states \
+                     cannot be compared until they implement `checksum`"
+                }
+            };
+            fail(format!(
+                "at index {index}, nodes {first} and {node} have different {difference}"
+            ));
+        }
+        index
+    }
+
+    /// Like [`converge`](Self::converge), but compares the states with `==`, and also compares each
+    /// with a default state that has restored its snapshot. With a derived `PartialEq`, this finds a
+    /// field that snapshots and checksums omit.
+    ///
+    /// # Panics
+    /// If two states differ, or `S` is not the type of the cluster's states.
+    pub async fn assert_equal_states<S: StateMachine + Default + PartialEq + Debug + 'static>(
+        &self,
+    ) {
+        let (index, states) = self.converged_states().await;
+        let mut first = None;
+        for (node, state) in &states {
+            let state = (&**state as &dyn Any).downcast_ref::<Mutex<S>>();
+            let state = lock(state.expect("the cluster was started with states of this type"));
+            let mut copy = S::default();
+            if let Err(reason) = copy.restore(state.snapshot()) {
+                fail(format!(
+                    "the snapshot of node {node} cannot be restored: {reason}"
+                ));
+            }
+            if copy != *state {
+                fail(format!(
+                    "node {node} has {state:?}, but its snapshot restores {copy:?}"
+                ));
+            }
+            let (first, expected) = first.get_or_insert((node, copy));
+            if *expected != *state {
+                fail(format!(
+                    "at index {index}, node {first} has {expected:?} and node {node} {state:?}"
+                ));
+            }
+        }
+    }
+
+    async fn converged_states(&self) -> (Index, States) {
         loop {
             let leader = self.leader().await;
-            let applied = |node| Some(self.replicas.borrow().get(&node)?.progress().applied);
-            let nodes = self.world.machines();
-            if let Some(index) = applied(leader)
-                && nodes.into_iter().all(|node| applied(node) == Some(index))
+            let watch = self
+                .replicas
+                .borrow()
+                .get(&leader)
+                .map(|(watch, _)| watch.clone());
+            // After a power loss, all nodes are at the same index before they replay their logs.
+            if let Some(watch) = watch
+                && let Ok(Some(_)) = timeout(READY_TIMEOUT, watch.wait_until_ready()).await
+                && let index = watch.progress().applied
+                && let Some(states) = self.states_at(index)
             {
-                return index;
+                return (index, states);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
+
+    /// The states of the nodes that are not stopped, if all of them are at `index`.
+    fn states_at(&self, index: Index) -> Option<States> {
+        let replicas = self.replicas.borrow();
+        let state_of = |node| {
+            let (watch, state) = replicas.get(&node)?;
+            (watch.progress().applied == index).then_some((node, state.upgrade()?))
+        };
+        self.world.machines().into_iter().map(state_of).collect()
+    }
+}
+
+/// Also logs the reason, which makes it part of the run's [`Failure`](super::Failure).
+fn fail(reason: String) -> ! {
+    tracing::error!("{reason}");
+    panic!("{reason}")
 }
 
 /// Forgets a replica when its process exits or crashes.

@@ -26,6 +26,7 @@ mod disk;
 mod faults;
 pub(crate) mod handshake;
 mod network;
+mod observed;
 mod process;
 mod scheduler;
 mod state;

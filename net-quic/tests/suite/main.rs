@@ -12,6 +12,7 @@ mod cluster;
 mod cluster_dir;
 mod cluster_settings;
 mod damaged_snapshot;
+mod divergence;
 mod exchange;
 mod existing_data;
 mod failover;
