@@ -14,14 +14,14 @@ pub fn simulate<A: Runnable>(seed: u64, settings: &sim::Settings) -> sim::Outcom
     sim::run::<A>(seed, settings)
 }
 
-/// As [`sim::run_groups`], with the options that the seed draws.
+/// As [`simulate`], with [groups](sim::RunOptions::with_groups).
 #[inline(never)]
 pub fn simulate_groups<A: Runnable>(
     seed: u64,
     settings: &sim::Settings,
     groups: u16,
 ) -> sim::Outcome {
-    sim::run_groups::<A>(seed, settings, groups, &|_| {}, None)
+    sim::simulate::<A>(seed, sim::RunOptions::new(settings).with_groups(groups)).outcome
 }
 
 /// As [`simulate`], or as [`simulate_groups`] if `groups` is given. `adjust` changes the options
@@ -36,7 +36,8 @@ pub fn simulate_adjusted<A: Runnable>(
     if const { is_hosted::<A>() }
         && let Some(groups) = groups
     {
-        return sim::run_groups::<A>(seed, settings, groups, adjust, None);
+        let options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust);
+        return sim::simulate(seed, options.with_groups(groups)).outcome;
     }
     sim::run_with::<A>(seed, settings, adjust, None)
 }
@@ -49,7 +50,7 @@ pub fn simulate_shards(seed: u64, settings: &sim::Settings, shards: u16) -> sim:
     sim::run_with::<OverShards>(seed, settings, &adjust, Some(workload))
 }
 
-/// As [`simulate_adjusted`], with an operator: see [`sim::run_with_operator`]. `None` unless the
+/// As [`simulate_adjusted`], with an operator: see [`sim::OperatorTasks::All`]. `None` unless the
 /// algorithm is a replicated log with [rosters](consensus_core::Algorithm::HAS_ROSTERS).
 #[inline(never)]
 pub fn simulate_operated<A: Runnable>(
@@ -59,12 +60,12 @@ pub fn simulate_operated<A: Runnable>(
     adjust: &dyn Fn(&mut A::Options),
 ) -> Option<(sim::Outcome, sim::Operated)> {
     if const { is_hosted::<A>() && A::HAS_ROSTERS } {
-        let mut run = sim::OperatorRun::<A>::default();
-        run.adjust = Some(adjust);
-        return Some(match groups {
-            Some(groups) => sim::run_groups_with_operator(seed, settings, groups, run),
-            None => sim::run_with_operator(seed, settings, run),
-        });
+        let mut options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust);
+        if let Some(groups) = groups {
+            options = options.with_groups(groups);
+        }
+        let report = sim::simulate(seed, options.with_operator(sim::OperatorTasks::All));
+        return Some((report.outcome, report.operated));
     }
     None
 }
@@ -77,10 +78,12 @@ pub fn simulate_operated_shards(
     shards: u16,
 ) -> (sim::Outcome, sim::Operated) {
     let adjust = |options: &mut sharded::Options<_, _>| options.shards = shards;
-    let mut run = sim::OperatorRun::<OverShards>::default();
-    run.adjust = Some(&adjust);
-    run.workload = Some(Box::new(sim::ListAppend::default()));
-    sim::run_with_operator(seed, settings, run)
+    let options = sim::RunOptions::<OverShards>::new(settings)
+        .with_adjustment(adjust)
+        .with_workload(Box::new(sim::ListAppend::default()))
+        .with_operator(sim::OperatorTasks::All);
+    let report = sim::simulate(seed, options);
+    (report.outcome, report.operated)
 }
 
 /// The instances. Only `xtask` needs them: they would take other programs a minute.

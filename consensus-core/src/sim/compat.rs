@@ -70,13 +70,15 @@ fn convert<'a, A: Algorithm>(
 }
 
 fn watched<'a, A: Algorithm + 'a>(
-    options: RunOptions<'a, A>,
+    mut options: RunOptions<'a, A>,
     mut watch: Option<Watch<A>>,
 ) -> RunOptions<'a, A> {
-    match watch {
-        Some(_) => options.with_watch(move |_| watch.take().expect("the run has one group")),
-        None => options,
+    if watch.is_some() {
+        options.watch = Some(Box::new(move |_| {
+            watch.take().expect("the run has one group")
+        }));
     }
+    options
 }
 
 fn split(report: RunReport) -> (Outcome, Operated) {
@@ -124,7 +126,7 @@ pub fn run_groups<A: Algorithm>(
 ) -> Outcome {
     let mut options = convert::<A>(settings, adjust, None, None).with_groups(groups);
     if let Some(watch) = watch {
-        options = options.with_watch(watch);
+        options.watch = Some(Box::new(watch));
     }
     simulate(seed, options).outcome
 }

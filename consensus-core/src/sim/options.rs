@@ -1,15 +1,15 @@
 //! The entry point of every seeded run, and its options.
 
 use super::{
-    DriverBug, Operated, Outcome, Settings, Watch, Workload,
+    DriverBug, Operated, Outcome, Settings, Watch, Workload, World,
     groups::run_hosts,
     operated::{Operation, shortened},
     run::{refuse, run_subject},
     subject::Typed,
 };
-use crate::{Algorithm, GroupId};
-use alloc::boxed::Box;
-use core::fmt;
+use crate::{Algorithm, GroupId, NodeId};
+use alloc::{boxed::Box, rc::Rc};
+use core::{cell::RefCell, fmt};
 
 type Adjustment<'a, O> = Box<dyn Fn(&mut O) + 'a>;
 pub(super) type MakeWatch<'a, A> = Box<dyn FnMut(GroupId) -> Watch<A> + 'a>;
@@ -39,7 +39,7 @@ pub struct RunOptions<'a, A: Algorithm> {
     settings: Settings,
     adjust: Adjustment<'a, A::Options>,
     groups: Option<u16>,
-    watch: Option<MakeWatch<'a, A>>,
+    pub(super) watch: Option<MakeWatch<'a, A>>,
     pub(super) workload: Option<Box<dyn Workload>>,
     pub(super) quiescence: Option<fn(&mut A)>,
     pub(super) prepare: Option<fn(&mut A)>,
@@ -91,9 +91,14 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
         self
     }
 
-    /// Observes every step. `watch` is called once per group, and returns its observer.
-    pub fn with_watch(mut self, watch: impl FnMut(GroupId) -> Watch<A> + 'a) -> Self {
-        self.watch = Some(Box::new(watch));
+    /// Calls `watch` after every change of a replica's protocol, disk or process, with its group, that
+    /// group's world, and its node.
+    pub fn with_watch(mut self, watch: impl FnMut(GroupId, &World<A>, NodeId) + 'static) -> Self {
+        let shared = Rc::new(RefCell::new(watch));
+        self.watch = Some(Box::new(move |group| {
+            let watch = Rc::clone(&shared);
+            Box::new(move |world, node| watch.borrow_mut()(group, world, node))
+        }));
         self
     }
 
