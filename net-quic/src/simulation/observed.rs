@@ -80,6 +80,10 @@ impl<S: StateMachine> StateMachine for Observed<S> {
         lock(&self.0).applied_result(index)
     }
 
+    fn exceeds_limits(&self, body: &[u8]) -> bool {
+        lock(&self.0).exceeds_limits(body)
+    }
+
     fn is_read(&self, body: &[u8]) -> bool {
         lock(&self.0).is_read(body)
     }
