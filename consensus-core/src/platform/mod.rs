@@ -4,13 +4,15 @@
 //! (`net_quic::simulation`) can replace it for the calling thread. Without the feature
 //! `simulated-platform` nothing can be replaced, and every function is a direct call.
 
+#[cfg(feature = "wal")]
+pub(crate) mod file_system;
 mod planted;
 
 pub use planted::NodeBug;
 
-#[cfg(feature = "wal")]
-use crate::storage::wal::{FileSystem, RealFileSystem};
 use core::any::Any;
+#[cfg(feature = "wal")]
+use file_system::{FileSystem, RealFileSystem};
 use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},

@@ -4,12 +4,9 @@
 //! data, and allocating and writing back the pages takes more than half of the CPU time of a large
 //! write. The disk gets the same blocks either way, and the file still has to be synced.
 
-use super::wal::{LogFile, write_all};
+use crate::platform::file_system::{BLOCK, LogFile, write_all};
 use std::{boxed::Box, io, vec::Vec};
 
-/// The alignment of offsets, lengths and addresses in direct writes. Most disks only emulate
-/// 512-byte sectors, by read-modify-write of such a block.
-pub(super) const BLOCK: u64 = 4 << 10;
 const BLOCK_BYTES: usize = BLOCK as usize;
 
 /// Maximum size of one write. Writes are sequential, so each must be large enough to amortize the

@@ -25,9 +25,9 @@
 
 use super::{
     files::Files,
-    wal::{Damage, FileSystem, OpenError, write_all},
+    wal::{Damage, FileSystem, OpenError},
 };
-use crate::{DiskId, Lsn, NodeId};
+use crate::{DiskId, Lsn, NodeId, platform::file_system::write_all};
 use std::{
     borrow::ToOwned,
     collections::{BTreeMap, BTreeSet},

@@ -14,10 +14,8 @@ use super::error::{SnapshotError, io_error};
 use crate::{
     ClusterId, Decoder, Field,
     contract::replicated_log::{Manifest, SnapshotId},
-    storage::{
-        direct::{Appender, BLOCK},
-        wal::{LogFile, write_all},
-    },
+    platform::file_system::{BLOCK, LogFile, write_all},
+    storage::direct::Appender,
     wire,
 };
 use bytes::Bytes;

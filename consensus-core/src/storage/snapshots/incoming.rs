@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     contract::replicated_log::Manifest,
-    storage::wal::{LogFile, write_all},
+    platform::file_system::{LogFile, write_all},
 };
 use std::{boxed::Box, path::PathBuf};
 

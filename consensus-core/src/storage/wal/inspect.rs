@@ -3,11 +3,11 @@
 use super::{
     Identity,
     error::OpenError,
-    file_system::{FileSystem, RealFileSystem},
     layout::{FILE_MAX, Flaw, Frame, SegmentHeader, Stored, segment_name},
     recover::{Found, TornTail, identity, names, numbers, recover},
     scan::scan,
 };
+use crate::platform::file_system::{FileSystem, RealFileSystem};
 use crate::{Boot, ClusterId, DiskId, GroupId, Lsn, NodeId, storage::files::Files};
 use std::{
     borrow::ToOwned,

@@ -102,7 +102,6 @@
 
 mod error;
 mod executor;
-mod file_system;
 mod inbox;
 mod index;
 mod inspect;
@@ -118,9 +117,9 @@ mod scan;
 mod segment;
 mod writer;
 
+#[doc(inline)]
+pub use crate::platform::file_system::{FileSystem, LogFile, RealFileSystem};
 pub use error::{Damage, FormatError, OpenError};
-pub(in crate::storage) use file_system::write_all;
-pub use file_system::{FileSystem, LogFile, RealFileSystem};
 pub use inspect::{FlawReport, Inspection, Range, SegmentReport, inspect, inspect_on, whose};
 pub use open::{LOST_AND_FOUND, Opened, Report, format, format_on};
 pub use places::{RecordPlace, places, places_on};

@@ -4,7 +4,6 @@ use super::{
     Identity, Options, Wal,
     error::{FormatError, OpenError, io_error},
     executor::Executor,
-    file_system::{FileSystem, LogFile, used, write_all},
     inbox::Inbox,
     index::Reader,
     kept::Wanted,
@@ -16,6 +15,7 @@ use super::{
     segment::{LogDir, SLACK, WriteFailure, trouble},
     writer::{State, Writer},
 };
+use crate::platform::file_system::{FileSystem, LogFile, used, write_all};
 use crate::{
     Boot, DiskId, GroupId, Lsn, platform,
     storage::{Completion, DiskFailure, Recovered, files::Files},

@@ -2,10 +2,10 @@
 
 use super::{
     error::OpenError,
-    file_system::{FileSystem, RealFileSystem},
     layout::{Frame, segment_name},
     recover::{identity, names, recover},
 };
+use crate::platform::file_system::{FileSystem, RealFileSystem};
 use crate::{GroupId, Lsn, storage::files::Files};
 use std::{
     path::{Path, PathBuf},

@@ -1,10 +1,8 @@
 //! Parses one segment without classifying its defects: finds the intact write groups, where they
 //! end, and whether any intact group follows a bad one.
 
-use super::{
-    file_system::used,
-    layout::{Flaw, Frame, GroupHeader, SECTOR, SegmentHeader, align},
-};
+use super::layout::{Flaw, Frame, GroupHeader, SECTOR, SegmentHeader, align};
+use crate::platform::file_system::used;
 use crate::{GroupId, Lsn};
 use std::vec::Vec;
 

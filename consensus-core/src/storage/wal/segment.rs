@@ -1,19 +1,12 @@
 //! The writer's view of the log directory: creates segments, keeps one in reserve, and records the
 //! newest segment in the identity file.
 
-use super::{
-    file_system::{FileSystem, LogFile, is_full, write_all},
-    layout::{
-        Finished, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
-    },
+use super::layout::{
+    Finished, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
 };
 use crate::platform::NodeBug;
-use crate::storage::{
-    DiskFailure,
-    direct::{Appender, BLOCK},
-    files::Files,
-    unlinked::Unlinked,
-};
+use crate::platform::file_system::{BLOCK, FileSystem, LogFile, is_full, write_all};
+use crate::storage::{DiskFailure, direct::Appender, files::Files, unlinked::Unlinked};
 use std::{
     boxed::Box,
     io,

@@ -16,6 +16,10 @@ use std::{
     vec::Vec,
 };
 
+/// The alignment of offsets, lengths and addresses in direct writes. Most disks only emulate
+/// 512-byte sectors, by read-modify-write of such a block.
+pub(crate) const BLOCK: u64 = 4 << 10;
+
 /// The file operations that the log needs.
 ///
 /// Crash model: of the sector writes and length changes since the last [`LogFile::sync`], any
@@ -246,8 +250,7 @@ impl FileSystem for RealFileSystem {
         let needs = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
         let is_told = needs.stx_mask & StatxFlags::DIOALIGN.bits() != 0;
         // An alignment of zero means that direct I/O is unsupported.
-        let is_met =
-            |alignment: u32| crate::storage::direct::BLOCK.is_multiple_of(alignment.into());
+        let is_met = |alignment: u32| BLOCK.is_multiple_of(alignment.into());
         (is_told && is_met(needs.stx_dio_mem_align) && is_met(needs.stx_dio_offset_align))
             .then(|| Box::new(RealFile(file.into())) as _)
     }
@@ -440,11 +443,7 @@ impl LogFile for RealFile {
 }
 
 /// Writes all of `bytes`, retrying short writes.
-pub(in crate::storage) fn write_all(
-    file: &dyn LogFile,
-    mut bytes: &[u8],
-    mut offset: u64,
-) -> io::Result<()> {
+pub(crate) fn write_all(file: &dyn LogFile, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
     while !bytes.is_empty() {
         match file.write_at(bytes, offset) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -460,7 +459,7 @@ pub(in crate::storage) fn write_all(
 
 /// The length of `bytes` without trailing zeros. Compares whole chunks, because a bytewise scan of
 /// the preallocated space takes seconds in a debug build.
-pub(super) fn used(bytes: &[u8]) -> usize {
+pub(crate) fn used(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = bytes.len();
     while end > 0 {
@@ -476,7 +475,7 @@ pub(super) fn used(bytes: &[u8]) -> usize {
 }
 
 /// Whether `error` means that the disk is currently full.
-pub(super) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
