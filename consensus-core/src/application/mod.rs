@@ -1,5 +1,6 @@
 //! The interface that a replicated service implements.
 
+pub(crate) mod checksum;
 pub(crate) mod log_clock;
 pub(crate) mod state_machine;
 #[cfg(feature = "typed")]

@@ -1,6 +1,6 @@
 //! `StateMachine`, the only trait that a user of a replicated log implements.
 
-use crate::{Index, service::checksum::Checksum};
+use crate::{Index, application::checksum::Checksum};
 use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 

@@ -73,7 +73,7 @@
 
 mod hashing;
 
-pub use crate::service::checksum::Checksum;
+pub use crate::application::checksum::Checksum;
 
 use crate::{Index, StateMachine, service::CUSTOM_APPLICATION};
 use alloc::{

@@ -8,6 +8,5 @@
 //! | [`locks`] | lock table with three deadlock prevention policies | used by the bank |
 
 pub mod bank;
-pub(crate) mod churn;
 pub mod kv;
 pub mod locks;

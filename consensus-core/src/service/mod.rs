@@ -7,6 +7,7 @@
 
 pub mod atomic_commit;
 pub mod checksum;
+mod churn;
 mod description;
 pub mod external;
 mod in_doubt;
@@ -16,6 +17,7 @@ pub mod replicated_log;
 mod snapshot;
 mod waiting;
 
+pub use churn::Churn;
 pub use description::{BUILT_IN_APPLICATION, CUSTOM_APPLICATION};
 #[doc(hidden)]
 pub use description::{ContractTypes, ServiceLimits};
@@ -26,7 +28,7 @@ pub use snapshot::{Chunks, SnapshotOrder, SnapshotReport};
 
 // Re-exported at the paths that these items had before they moved to `apps`.
 #[doc(no_inline)]
-pub use crate::apps::{bank::accounts as bank, churn::Churn, kv::store as key_value, locks};
+pub use crate::apps::{bank::accounts as bank, kv::store as key_value, locks};
 /// The former name of [`Churn`].
 #[deprecated(note = "is called `Churn`")]
 pub type Unrest = Churn;

@@ -2,7 +2,7 @@
 //!
 //! Replicas of different releases compare these hashes, so the function must never change.
 
-use crate::service::checksum::{ChecksumError, Digest, Sip};
+use crate::application::checksum::{ChecksumError, Digest, Sip};
 use core::{any::type_name, fmt::Display, hash::Hasher as _};
 use serde::{Serialize, ser};
 

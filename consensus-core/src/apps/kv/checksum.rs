@@ -2,8 +2,8 @@
 
 use crate::{
     DecodeError, Decoder, Field,
+    application::checksum::{Checksum, ChecksumError},
     contract::register::Version,
-    service::checksum::{Checksum, ChecksumError},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;

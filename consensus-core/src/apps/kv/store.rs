@@ -285,7 +285,7 @@ impl StateMachine for KeyValue {
         })
     }
 
-    fn checksum(&self) -> Option<crate::service::checksum::Checksum> {
+    fn checksum(&self) -> Option<crate::application::checksum::Checksum> {
         Some(super::checksum::of_snapshot(self.snapshot()))
     }
 

@@ -2,7 +2,7 @@
 
 #[cfg(doc)]
 use super::{LogService, Refusal};
-use crate::{apps::churn::Churn, log::growth};
+use crate::{log::growth, service::Churn};
 
 /// Limits of a [`LogService`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     Algorithm, NodeId, StateMachine, Time, Violation,
-    apps::churn::Churn,
     contract::replicated_log::{Event, Request},
+    service::Churn,
     service::{
         Answer, Refusal,
         replicated_log::{Limits, LogService},
