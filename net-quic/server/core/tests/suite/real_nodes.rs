@@ -3,8 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, TIMEOUT, ask, holdings, introduce, transfer};
-use bench::app::bank;
+use crate::support::{ANYWHERE, TIMEOUT, ask, holdings, introduce, payment, transfer};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Wire,
@@ -176,7 +175,7 @@ async fn a_session_makes_no_transfer_twice() {
     link.command("loss clients 100%").unwrap();
     // Longer than some attempts of a session that repeats them.
     session.patience = Duration::from_secs(4);
-    let again = bank::body(&bank::transfer(3, 7, 2, Bytes::new()));
+    let again = kv::encode(&payment(2));
     let arrives = async {
         while holdings(&client, CLIENT, 2).await[0].delta < 2 {
             sleep(Duration::from_millis(10)).await;

@@ -90,8 +90,9 @@ impl<A: Runnable> Group<A> {
 
     fn introduce(&self) -> BTreeMap<NodeId, SocketAddr> {
         let nodes = self.nodes.iter();
-        let addresses: BTreeMap<_, _> =
-            nodes.map(|(id, node)| (NodeId(*id), node.address())).collect();
+        let addresses: BTreeMap<_, _> = nodes
+            .map(|(id, node)| (NodeId(*id), node.address()))
+            .collect();
         for node in self.nodes.values() {
             node.set_addresses(addresses.clone());
         }
@@ -165,9 +166,18 @@ async fn directories_are_written() {
     (raft.snapshot_bytes, raft.keep_bytes) = (4000, 0);
     let mut multipaxos = multipaxos::Options::default();
     (multipaxos.snapshot_bytes, multipaxos.keep_bytes) = (4000, 0);
-    values::<raft::Raft>("raft", raft.clone()).await.stop().await;
-    values::<multipaxos::MultiPaxos>("multipaxos", multipaxos).await.stop().await;
-    values::<paxos::Paxos>("paxos", Default::default()).await.stop().await;
+    values::<raft::Raft>("raft", raft.clone())
+        .await
+        .stop()
+        .await;
+    values::<multipaxos::MultiPaxos>("multipaxos", multipaxos)
+        .await
+        .stop()
+        .await;
+    values::<paxos::Paxos>("paxos", Default::default())
+        .await
+        .stop()
+        .await;
     transfers::<twophase::TwoPhase>("twophase", Default::default()).await;
     transfers::<threephase::ThreePhase>("threephase", Default::default()).await;
 

@@ -3,11 +3,11 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::support::{ANYWHERE, CLUSTER};
-use bench::replicated::OverShards;
 use consensus_core::{
     GroupId, NodeId, Protocol, Time,
     service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service},
 };
+use consensus_node_core::replicated::OverShards;
 use net_quic::{
     ClusterCa, Role,
     node::{self, Host, HostSettings, ReplicaSettings, Settings},

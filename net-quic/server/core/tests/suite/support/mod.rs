@@ -5,11 +5,11 @@
 pub(crate) mod group;
 pub(crate) mod load;
 
-use bench::app::bank;
 use bytes::Bytes;
 use consensus_core::{
     ClientId, ClusterId, NodeId, Sequence, Wire,
     bank::{Operation, Outcome, Update},
+    kv,
     runtime::Runnable,
     service::{Answer, Refusal},
 };
@@ -82,12 +82,23 @@ async fn ask_bank(
     sequence: u64,
     operation: &Operation,
 ) -> Outcome {
-    let body = bank::body(operation);
+    let body = kv::encode(operation);
     let answer = client.call_at(NodeId(node), id, Sequence(sequence), body, TIMEOUT);
     match answer.await.unwrap() {
         Answer::Done(result) => Outcome::decode(result).unwrap(),
         other => panic!("nothing else is going on: {other:?}"),
     }
+}
+
+/// Moves one unit from node 1 to each of nodes 2 and 3.
+pub(crate) fn payment(age: u64) -> Operation {
+    let update = |(node, delta)| Update {
+        node: NodeId(node),
+        account: 7,
+        delta,
+    };
+    let (updates, note) = ([(1, -2), (2, 1), (3, 1)].map(update).into(), Bytes::new());
+    Operation::Transfer { age, updates, note }
 }
 
 /// Transfers money from node 1 to nodes 2 and 3 until `count` transfers are committed. `sequence` is the last
@@ -97,7 +108,7 @@ pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, 
     let all = timeout(TIMEOUT, async {
         while committed < count {
             *sequence += 1;
-            let transfer = bank::transfer(3, 7, *sequence, Bytes::new());
+            let transfer = payment(*sequence);
             match ask_bank(client, id, 1, *sequence, &transfer).await {
                 Outcome::Committed { .. } => committed += 1,
                 // The coordinator does not know yet that a restarted node runs.

@@ -3,12 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::support::{ANYWHERE, CLUSTER, TIMEOUT, introduce};
-use bench::replicated::OverShards;
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, NodeId, Wire, kv,
     sharded::store::{Operation, Outcome, Step, shard_of},
 };
+use consensus_node_core::replicated::OverShards;
 use net_quic::{
     Client, ClusterCa, Limits, LinkControl, Role,
     node::{self, RunningNode, Settings},

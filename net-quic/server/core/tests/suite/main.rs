@@ -1,0 +1,14 @@
+//! Tests of real nodes with every algorithm. They are one program in this package, so that they
+//! link the nodes that it has compiled.
+
+mod addresses;
+mod apply;
+mod failover;
+mod founding;
+mod members;
+mod quiescent_shards;
+mod ready;
+mod real_nodes;
+mod released_directories;
+mod shutdown;
+mod support;
