@@ -379,7 +379,7 @@ fn read_data(
 #[cfg(target_os = "linux")]
 const ALLOCATIONS_TRIED: usize = 100;
 
-struct RealFile(File);
+pub(crate) struct RealFile(pub(crate) File);
 
 impl LogFile for RealFile {
     fn is_at(&self, path: &Path) -> io::Result<bool> {

@@ -27,7 +27,7 @@ use super::{
     files::Files,
     wal::{Damage, FileSystem, OpenError},
 };
-use crate::{DiskId, Lsn, NodeId, platform::file_system::write_all};
+use crate::{DiskId, Lsn, NodeId};
 use std::{
     borrow::ToOwned,
     collections::{BTreeMap, BTreeSet},
@@ -203,19 +203,8 @@ impl Founding {
     /// # Errors
     /// Any I/O error.
     pub fn write(&self, files: &dyn FileSystem, dir: &Path) -> io::Result<()> {
-        let files = Files(files);
-        let (new, file) = (dir.join(FILE_NEW), Self::file(dir));
-        let attempt = || {
-            let out = files.create(&new)?;
-            write_all(&*out, self.text().as_bytes(), 0)?;
-            out.sync()?;
-            files.rename(&new, &file)?;
-            files.sync_dir(dir)
-        };
-        attempt().inspect_err(|_| {
-            // If this fails too, the next write overwrites the temporary file.
-            let _ = files.remove(&new);
-        })
+        let temporary = dir.join(FILE_NEW);
+        super::replace_file(files, &temporary, &Self::file(dir), self.text().as_bytes())
     }
 }
 

@@ -13,6 +13,8 @@ pub mod founding;
 mod memory;
 mod records;
 #[cfg(feature = "wal")]
+mod replace;
+#[cfg(feature = "wal")]
 pub mod snapshots;
 #[cfg(feature = "wal")]
 mod unlinked;
@@ -21,6 +23,9 @@ pub mod wal;
 
 pub use memory::MemoryDisk;
 pub use records::{GroupRecords, RecordReader};
+#[cfg(feature = "wal")]
+#[doc(hidden)]
+pub use replace::{install_file, replace_file};
 
 use crate::{GroupId, Lsn, wire::Splices};
 use alloc::{string::String, sync::Arc, vec::Vec};

@@ -7,12 +7,16 @@ use crate::{
     AddressError, ClusterCa, HostAddress, NetError, Role, explain, host_of, member, naming,
 };
 use consensus_core::{
-    DiskId, NodeId, StateMachine, runtime::ManageError, storage::wal::FormatError,
+    DiskId, NodeId, StateMachine,
+    runtime::ManageError,
+    storage::{
+        replace_file,
+        wal::{FormatError, RealFileSystem},
+    },
 };
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -141,17 +145,7 @@ fn note(joined: &Path, address: SocketAddr, is_recorded: bool) -> io::Result<()>
         true => address.to_string(),
         false => format!("{address}\n{ADDRESS_UNRECORDED}"),
     };
-    let write = || {
-        let mut file = File::create_new(&new)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        naming::rename(&new, joined)
-    };
-    let written = write();
-    if written.is_err() {
-        let _ = fs::remove_file(&new);
-    }
-    written
+    replace_file(&RealFileSystem, &new, joined, text.as_bytes())
 }
 
 impl ClusterDir {

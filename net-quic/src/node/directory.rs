@@ -20,6 +20,7 @@ use consensus_core::{
     ClusterId, GroupId, Lsn, NodeId,
     sorted::SortedMap,
     storage::{
+        self,
         founding::{Founders, Founding},
         snapshots::SnapshotStore,
         wal::{FileSystem, OpenError, RealFileSystem},
@@ -251,14 +252,7 @@ pub(super) fn replace_file(
     (name, temporary): (&str, &str),
     bytes: &[u8],
 ) -> io::Result<()> {
-    let temporary = dir.join(temporary);
-    let out = files.create(&temporary)?;
-    if out.write_at(bytes, 0)? < bytes.len() {
-        return Err(ErrorKind::WriteZero.into());
-    }
-    out.sync()?;
-    files.rename(&temporary, &dir.join(name))?;
-    files.sync_dir(dir)
+    storage::replace_file(files, &dir.join(temporary), &dir.join(name), bytes)
 }
 
 /// Whether a group's replica was removed, and none has been started since.

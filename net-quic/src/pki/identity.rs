@@ -5,14 +5,13 @@ use crate::{
     naming,
     pki::{key_access, pem_file, revocation, verify},
 };
-use consensus_core::{ClusterId, NodeId};
+use consensus_core::{ClusterId, NodeId, storage::install_file};
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, PrivatePkcs1KeyDer,
     PrivatePkcs8KeyDer, PrivateSec1KeyDer,
 };
 use std::{
-    fmt, fs,
-    io::{self, Write},
+    fmt, fs, io,
     os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
     path::Path,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -433,7 +432,7 @@ pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), NetError> 
     let old = fs::metadata(&target).ok();
     let attempt = || {
         let mut options = fs::OpenOptions::new();
-        let mut out = options.write(true).create_new(true).mode(mode).open(&new)?;
+        let out = options.write(true).create_new(true).mode(mode).open(&new)?;
         let has_group = old
             .as_ref()
             .is_none_or(|old| fchown(&out, None, Some(old.gid())).is_ok());
@@ -452,19 +451,7 @@ pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), NetError> 
         if let Some(old) = &old {
             let _ = fchown(&out, Some(old.uid()), None);
         }
-        out.write_all(text.as_bytes())?;
-        out.sync_data()?;
-        fs::rename(&new, &target)?;
-        // Sync the directory. Otherwise a power failure could bring back the old file, such as a
-        // CRL without the latest revocation.
-        naming::sync_name(&target).or_else(|error| {
-            // A directory can be writable but not readable, and then cannot be synced.
-            let can_read = error.kind() != io::ErrorKind::PermissionDenied;
-            match can_read && !naming::is_never_durable(&error) {
-                true => Err(error),
-                false => Ok(()),
-            }
-        })
+        install_file(out, &new, &target, text.as_bytes())
     };
     attempt().map_err(|source| {
         let _ = fs::remove_file(&new);

@@ -16,6 +16,7 @@ use super::{
     writer::{State, Writer},
 };
 use crate::platform::file_system::{FileSystem, LogFile, used, write_all};
+use crate::storage::replace::Step;
 use crate::{
     Boot, DiskId, GroupId, Lsn, platform,
     storage::{Completion, DiskFailure, Recovered, files::Files},
@@ -166,14 +167,15 @@ pub fn format_on(
         segment: 0,
         sequence: 0,
     };
-    let new = dir.join(IDENTITY_NEW);
-    let file = files.create(&new).map_err(failed("create", &new))?;
-    write_all(&*file, &stored.encode(), 0).map_err(failed("write", &new))?;
-    file.sync().map_err(failed("sync", &new))?;
-    let path = dir.join(IDENTITY);
-    files.rename(&new, &path).map_err(failed("rename", &new))?;
-    let synced = files.sync_dir(dir).map_err(|error| (dir.to_owned(), error));
-    let synced = synced.and_then(|()| files.sync_parent(dir, existed));
+    let (new, path) = (dir.join(IDENTITY_NEW), dir.join(IDENTITY));
+    let synced = match files.replace(&new, &path, &stored.encode()) {
+        Ok(()) => files.sync_parent(dir, existed),
+        Err((Step::Create, error)) => return Err(failed("create", &new)(error)),
+        Err((Step::Write, error)) => return Err(failed("write", &new)(error)),
+        Err((Step::Sync, error)) => return Err(failed("sync", &new)(error)),
+        Err((Step::Rename, error)) => return Err(failed("rename", &new)(error)),
+        Err((Step::SyncDir, error)) => Err((dir.to_owned(), error)),
+    };
     synced.map_err(|(dir, error)| {
         // Undo the rename, so that the directory can be formatted again.
         let _ = files.remove(&path);

@@ -6,7 +6,9 @@ use super::layout::{
 };
 use crate::platform::NodeBug;
 use crate::platform::file_system::{BLOCK, FileSystem, LogFile, is_full, write_all};
-use crate::storage::{DiskFailure, direct::Appender, files::Files, unlinked::Unlinked};
+use crate::storage::{
+    DiskFailure, direct::Appender, files::Files, replace::Step, unlinked::Unlinked,
+};
 use std::{
     boxed::Box,
     io,
@@ -276,17 +278,16 @@ impl LogDir {
 
     /// Atomically replaces the identity file.
     pub(super) fn identify(&mut self, stored: Stored) -> Result<(), WriteFailure> {
-        let new = self.path(IDENTITY_NEW);
-        let written = self.fill(&new, &stored.encode(), 0);
-        if let Err(trouble) = written {
-            let _ = self.files().remove(&new);
-            return Err(trouble);
-        }
-        if let Err(trouble) = self.rename(&new, &self.path(IDENTITY)) {
-            let _ = self.files().remove(&new);
-            return Err(trouble);
-        }
-        self.sync_names()?;
+        let (new, path) = (self.path(IDENTITY_NEW), self.path(IDENTITY));
+        let result = self.files().replace(&new, &path, &stored.encode());
+        result.map_err(|(step, error)| match step {
+            Step::Create => trouble("create", &new)(error),
+            Step::Write => trouble("write", &new)(error),
+            Step::Rename => trouble("rename", &new)(error),
+            // A failed sync cannot be retried, even if its cause is a full disk.
+            Step::Sync => broken("fdatasync", &new)(error),
+            Step::SyncDir => broken("fsync", &self.dir)(error),
+        })?;
         self.stored = stored;
         Ok(())
     }

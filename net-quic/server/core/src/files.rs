@@ -1,8 +1,9 @@
 //! Atomic replacement of small files, such as configurations and reports.
 
+use consensus_core::storage::install_file;
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind, Write as _},
+    io::{self, ErrorKind},
     os::unix::fs::{FileExt as _, MetadataExt as _, fchown},
     path::Path,
 };
@@ -23,7 +24,7 @@ fn writable(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Atomically replaces a file, preserving its owner and permissions. If it cannot be replaced, it
+/// Atomically and durably replaces a file, preserving its owner and permissions. If it cannot be replaced, it
 /// is written in place.
 ///
 /// # Errors
@@ -38,34 +39,35 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     let mut beside = target.clone().into_os_string();
     beside.push(".new");
-    let mut new = match File::create(&beside) {
+    let beside = Path::new(&beside);
+    let new = match File::create(beside) {
         Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
             return write_in_place(&target, bytes);
         }
         new => new?,
     };
     let written = (|| {
-        new.write_all(bytes)?;
         if let Ok(before) = &before {
             new.set_permissions(before.permissions())?;
             // Nodes that run as another user must be able to read a `revoked.pem` that root writes.
             // Only root can change the owner, so ignore failures.
             let _ = fchown(&new, Some(before.uid()), Some(before.gid()));
         }
-        // Some file systems notice only here that they are full.
-        new.sync_all()?;
-        fs::rename(&beside, &target)
+        install_file(new, beside, &target, bytes)
     })();
     match written {
         Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
             // After a disk error, the temporary file may be the only complete copy.
             write_in_place(&target, bytes).map_err(|error| {
-                let beside = Path::new(&beside).display();
+                if !fs::read(beside).is_ok_and(|copy| copy == bytes) {
+                    return error;
+                }
+                let beside = beside.display();
                 io::Error::new(error.kind(), format!("{error}; {beside} has the new text"))
             })?;
-            fs::remove_file(&beside)
+            fs::remove_file(beside)
         }
-        written => written.inspect_err(|_| drop(fs::remove_file(&beside))),
+        written => written.inspect_err(|_| drop(fs::remove_file(beside))),
     }
 }
 

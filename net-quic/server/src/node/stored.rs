@@ -10,7 +10,10 @@ use anyhow::Context as _;
 use consensus_core::{
     GroupId,
     runtime::NodeError,
-    storage::wal::{FileSystem as _, RealFileSystem},
+    storage::{
+        replace_file,
+        wal::{FileSystem as _, RealFileSystem},
+    },
 };
 use net_quic::node::StartError;
 use std::{
@@ -52,16 +55,9 @@ pub(crate) fn read_number(data: &Path) -> anyhow::Result<Option<u32>> {
 
 /// Durably stores the number of groups.
 pub(crate) fn write_number(data: &Path, groups: u32) -> io::Result<()> {
-    let (files, file) = (RealFileSystem, file(data));
-    let new = file.with_extension("new");
-    let text = format!("{groups} {groups}\n");
-    let out = files.create(&new)?;
-    if out.write_at(text.as_bytes(), 0)? < text.len() {
-        return Err(ErrorKind::WriteZero.into());
-    }
-    out.sync()?;
-    files.rename(&new, &file)?;
-    files.sync_dir(&data.join("groups"))
+    let (file, text) = (file(data), format!("{groups} {groups}\n"));
+    let temporary = file.with_extension("new");
+    replace_file(&RealFileSystem, &temporary, &file, text.as_bytes())
 }
 
 /// Checks that the configured number of groups matches the data directory, which has data for the

@@ -3,12 +3,8 @@
 use super::{Peer, file::sentence};
 use anyhow::{anyhow, bail};
 use consensus_core::text;
-use consensus_node_core::files;
-use std::{
-    fs::{self, File},
-    io::{self, ErrorKind},
-    path::Path,
-};
+use consensus_node_core::files::replace;
+use std::{fs, path::Path};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Key, Table, TomlError, Value, value};
 
 /// Rewrites a file unchanged, to learn whether [`set_and_list`] will work before anything depends
@@ -106,29 +102,6 @@ fn edited(bytes: &[u8], values: &[(&str, String)], peers: &[Peer]) -> anyhow::Re
     Ok(document)
 }
 
-fn replace(file: &Path, text: &[u8]) -> io::Result<()> {
-    files::replace(file, text)?;
-    // Without this sync the old file could reappear after a machine crash, and let a blank disk
-    // vote.
-    sync_parent(&fs::canonicalize(file)?)
-}
-
-/// Syncs a file's parent directory, if the file system supports that.
-fn sync_parent(file: &Path) -> io::Result<()> {
-    let directory = file.parent().unwrap_or(Path::new("/"));
-    match File::open(directory)?.sync_all() {
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::InvalidInput | ErrorKind::Unsupported
-            ) =>
-        {
-            Ok(())
-        }
-        synced => synced,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,7 +126,7 @@ mod tests {
         use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
         use std::{io::Write as _, os::fd::AsRawFd as _, path::PathBuf};
         let full = memfd_create("full", MemfdFlags::ALLOW_SEALING).expect("a file in memory");
-        let mut full = File::from(full);
+        let mut full = fs::File::from(full);
         // The kernel splits a large write into several parts.
         let old = vec![b'a'; 8 << 20];
         full.write_all(&old).expect("there is room");

@@ -1,0 +1,90 @@
+//! Atomic, durable replacement of a small file: write a temporary file, sync it, rename it, and sync
+//! the directory. After a crash the file has either its old or its new content.
+
+use super::files::Files;
+use crate::platform::file_system::{FileSystem, LogFile, RealFile, RealFileSystem, write_all};
+use std::{
+    fs::File,
+    io::{self, ErrorKind},
+    path::Path,
+};
+
+/// The step at which a replacement failed. The old content is intact unless it is `SyncDir`.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Create,
+    Write,
+    Sync,
+    Rename,
+    SyncDir,
+}
+
+type Failure = (Step, io::Error);
+
+impl Files<'_> {
+    /// Like [`replace_file`], and reports the step that failed.
+    pub(super) fn replace(
+        self,
+        temporary: &Path,
+        target: &Path,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
+        let created = self.create(temporary).map_err(at(Step::Create));
+        let result = created.and_then(|file| self.publish(&*file, temporary, target, bytes));
+        if matches!(result, Err((step, _)) if !matches!(step, Step::SyncDir)) {
+            // If this fails too, the next replacement overwrites the temporary file.
+            let _ = self.remove(temporary);
+        }
+        result
+    }
+
+    fn publish(
+        self,
+        file: &dyn LogFile,
+        temporary: &Path,
+        target: &Path,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
+        write_all(file, bytes, 0).map_err(at(Step::Write))?;
+        file.sync().map_err(at(Step::Sync))?;
+        self.rename(temporary, target).map_err(at(Step::Rename))?;
+        let synced = self.sync_parent(target, false);
+        synced.map_err(|(_, error)| (Step::SyncDir, error))
+    }
+}
+
+fn at(step: Step) -> impl FnOnce(io::Error) -> Failure {
+    move |error| (step, error)
+}
+
+/// Replaces `target`, a file in a data directory, by way of its sibling `temporary`.
+///
+/// # Errors
+/// Any I/O error, and if the file system cannot sync directories.
+pub fn replace_file(
+    files: &dyn FileSystem,
+    temporary: &Path,
+    target: &Path,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let result = Files(files).replace(temporary, target, bytes);
+    result.map_err(|(_, error)| error)
+}
+
+/// Replaces an operator's file, such as a key, which may be on a file system that cannot sync
+/// directories. The caller has created `file` at `temporary` with the right owner and mode.
+///
+/// # Errors
+/// Any I/O error. The temporary file is then left to the caller.
+pub fn install_file(file: File, temporary: &Path, target: &Path, bytes: &[u8]) -> io::Result<()> {
+    let result = Files(&RealFileSystem).publish(&RealFile(file), temporary, target, bytes);
+    result.or_else(|(step, error)| match (step, error.kind()) {
+        (Step::SyncDir, ErrorKind::Unsupported) => Ok(()),
+        // A directory that is writable but not readable cannot be opened for a sync of its own.
+        (Step::SyncDir, ErrorKind::PermissionDenied) => {
+            rustix::fs::sync();
+            Ok(())
+        }
+        _ => Err(error),
+    })
+}
