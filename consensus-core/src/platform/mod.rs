@@ -5,9 +5,13 @@
 //! `simulated-platform` nothing can be replaced, and every function is a direct call.
 
 #[cfg(feature = "wal")]
+mod file_faults;
+#[cfg(feature = "wal")]
 pub(crate) mod file_system;
 mod planted;
 
+#[cfg(feature = "wal")]
+pub use file_faults::{FileFaults, FileOperation};
 pub use planted::NodeBug;
 
 use core::any::Any;

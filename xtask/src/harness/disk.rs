@@ -3,7 +3,8 @@
 
 use consensus_core::{
     fault::duration,
-    storage::wal::{FileSystem, LogFile, RealFileSystem},
+    platform::{FileFaults, FileOperation},
+    storage::wal::LogFile,
 };
 use rustix::{
     io::Errno,
@@ -131,100 +132,39 @@ impl BreakableFiles {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn wrap(&self, file: io::Result<Box<dyn LogFile>>) -> io::Result<Box<dyn LogFile>> {
-        let disk = self.clone();
-        Ok(Box::new(BreakableFile { disk, file: file? }))
-    }
-
-    fn room(&self) -> io::Result<()> {
-        match self.state().full {
-            true => Err(Errno::NOSPC.into()),
-            false => Ok(()),
-        }
-    }
 }
 
-impl FileSystem for BreakableFiles {
-    fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        RealFileSystem.create_dir(dir)
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        RealFileSystem.list(dir)
-    }
-
-    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        RealFileSystem.read(file, limit)
-    }
-
-    fn read_written(&self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        RealFileSystem.read_written(file, limit)
-    }
-
-    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        self.room()?;
-        let created = RealFileSystem.create(file);
-        // A node rewrites its lineage on a timer, and survives a failure of that write. A fault
-        // that was used up there would be reported as a fault of the log.
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        match name.contains("lineage") {
-            true => created,
-            false => self.wrap(created),
+impl FileFaults for BreakableFiles {
+    fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
+        match operation {
+            FileOperation::Create | FileOperation::Allocate if self.state().full => {
+                Err(Errno::NOSPC.into())
+            }
+            FileOperation::Sync if self.state().sync() => Err(Errno::IO.into()),
+            FileOperation::Sync => {
+                let delay = self.state().slower;
+                std::thread::sleep(delay);
+                Ok(())
+            }
+            _ => Ok(()),
         }
     }
 
-    fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        self.wrap(RealFileSystem.open(file))
+    /// A node rewrites its lineage on a timer, and survives a failure of that write. A fault that
+    /// was used up there would be reported as a fault of the log.
+    fn affects(&self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        !name.contains("lineage")
     }
 
-    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
-        RealFileSystem.unlink(file)
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        RealFileSystem.rename(from, to)
-    }
-
-    fn remove(&self, file: &Path) -> io::Result<()> {
-        RealFileSystem.remove(file)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        RealFileSystem.sync_dir(dir)
-    }
-
-    fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        RealFileSystem.lock(file)
-    }
-
-    fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        RealFileSystem.lock_dir(dir)
-    }
-}
-
-struct BreakableFile {
-    disk: BreakableFiles,
-    file: Box<dyn LogFile>,
-}
-
-impl LogFile for BreakableFile {
-    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.file.read_at(bytes, offset)
-    }
-
-    fn length(&self) -> io::Result<u64> {
-        self.file.length()
-    }
-
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        let verdict = self.disk.state().write(bytes.len());
+    fn write(&self, file: &dyn LogFile, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        let verdict = self.state().write(bytes.len());
         match verdict {
-            Write::Whole => self.file.write_at(bytes, offset),
-            Write::Part(taken) => self.file.write_at(&bytes[..taken], offset),
+            Write::Whole => file.write_at(bytes, offset),
+            Write::Part(taken) => file.write_at(&bytes[..taken], offset),
             Write::NoSpace => Err(Errno::NOSPC.into()),
             Write::Last(taken) => {
-                self.file.write_at(&bytes[..taken], offset)?;
+                file.write_at(&bytes[..taken], offset)?;
                 kill_process(getpid(), Signal::KILL)?;
                 // The process is being killed; it must not write anything more.
                 loop {
@@ -233,36 +173,12 @@ impl LogFile for BreakableFile {
             }
         }
     }
-
-    fn sync(&self) -> io::Result<()> {
-        let (fails, slower) = {
-            let mut state = self.disk.state();
-            (state.sync(), state.slower)
-        };
-        if fails {
-            return Err(Errno::IO.into());
-        }
-        std::thread::sleep(slower);
-        self.file.sync()
-    }
-
-    fn allocate(&self, length: u64) -> io::Result<()> {
-        self.disk.room()?;
-        self.file.allocate(length)
-    }
-
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.file.set_len(length)
-    }
-
-    fn is_at(&self, path: &Path) -> io::Result<bool> {
-        self.file.is_at(path)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use consensus_core::storage::wal::FileSystem as _;
 
     fn armed(command: &str) -> State {
         let mut state = State::default();

@@ -4,8 +4,8 @@ use super::group::{Group, Slots, TIMEOUT, until};
 use consensus_core::{
     ClientId, NodeId, Sequence,
     contract::replicated_log::LogRole,
+    platform::{FileFaults, FileOperation},
     service::{Answer, Refusal},
-    storage::wal::{FileSystem, LogFile, RealFileSystem},
 };
 use std::{
     io,
@@ -23,66 +23,15 @@ impl HangingDisk {
         *self.0.0.lock().unwrap() = hangs;
         self.0.1.notify_all();
     }
-
-    fn wait(&self) {
-        let hangs = self.0.0.lock().unwrap();
-        drop(self.0.1.wait_while(hangs, |hangs| *hangs).unwrap());
-    }
 }
 
-impl FileSystem for HangingDisk {
-    fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        RealFileSystem.create_dir(dir)
-    }
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        RealFileSystem.list(dir)
-    }
-    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
-        RealFileSystem.read(file, limit)
-    }
-    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let file = RealFileSystem.create(file)?;
-        Ok(Box::new(HangingFile(self.clone(), file)))
-    }
-    fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
-        let file = RealFileSystem.open(file)?;
-        Ok(Box::new(HangingFile(self.clone(), file)))
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        RealFileSystem.rename(from, to)
-    }
-    fn remove(&self, file: &Path) -> io::Result<()> {
-        RealFileSystem.remove(file)
-    }
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        RealFileSystem.sync_dir(dir)
-    }
-    fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        RealFileSystem.lock(file)
-    }
-}
-
-struct HangingFile(HangingDisk, Box<dyn LogFile>);
-
-impl LogFile for HangingFile {
-    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.1.read_at(bytes, offset)
-    }
-    fn length(&self) -> io::Result<u64> {
-        self.1.length()
-    }
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        self.1.write_at(bytes, offset)
-    }
-    fn sync(&self) -> io::Result<()> {
-        self.0.wait();
-        self.1.sync()
-    }
-    fn allocate(&self, length: u64) -> io::Result<()> {
-        self.1.allocate(length)
-    }
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.1.set_len(length)
+impl FileFaults for HangingDisk {
+    fn before(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
+        if operation == FileOperation::Sync {
+            let hangs = self.0.0.lock().unwrap();
+            drop(self.0.1.wait_while(hangs, |hangs| *hangs).unwrap());
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,149 @@
+//! Fault injection above the real file system.
+
+use super::file_system::{FileSystem, LogFile, RealFileSystem};
+use std::{
+    boxed::Box,
+    io,
+    path::{Path, PathBuf},
+    string::String,
+    vec::Vec,
+};
+
+/// A call that [`FileFaults`] can delay or fail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum FileOperation {
+    /// The creation of a file.
+    Create,
+    /// The deletion of a file.
+    Remove,
+    /// The preallocation of space.
+    Allocate,
+    /// A write.
+    Write,
+    /// The sync of a file.
+    Sync,
+}
+
+/// Every implementation is a [`FileSystem`]: the real one, without direct I/O and of unknown
+/// capacity, with these hooks. Clones must share their state.
+pub trait FileFaults: Clone + Send + Sync + 'static {
+    /// Runs before an operation on the file that was opened as `path`, and may block.
+    ///
+    /// # Errors
+    /// The error with which the operation fails.
+    fn before(&self, operation: FileOperation, path: &Path) -> io::Result<()>;
+
+    /// Whether the hooks apply to the file at `path` while it is open.
+    fn affects(&self, _path: &Path) -> bool {
+        true
+    }
+
+    /// Performs a write. Override this to tear it.
+    ///
+    /// # Errors
+    /// As [`LogFile::write_at`].
+    fn write(&self, file: &dyn LogFile, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        file.write_at(bytes, offset)
+    }
+}
+
+impl<F: FileFaults> FileSystem for F {
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        RealFileSystem.create_dir(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        RealFileSystem.list(dir)
+    }
+
+    fn read(&self, file: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        RealFileSystem.read(file, limit)
+    }
+
+    fn read_written(&self, file: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
+        RealFileSystem.read_written(file, limit)
+    }
+
+    fn create(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
+        self.before(FileOperation::Create, file)?;
+        Ok(wrap(self, file, RealFileSystem.create(file)?))
+    }
+
+    fn open(&self, file: &Path) -> io::Result<Box<dyn LogFile>> {
+        Ok(wrap(self, file, RealFileSystem.open(file)?))
+    }
+
+    fn unlink(&self, file: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
+        self.before(FileOperation::Remove, file)?;
+        RealFileSystem.unlink(file)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealFileSystem.rename(from, to)
+    }
+
+    fn remove(&self, file: &Path) -> io::Result<()> {
+        self.before(FileOperation::Remove, file)?;
+        RealFileSystem.remove(file)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        RealFileSystem.sync_dir(dir)
+    }
+
+    fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        RealFileSystem.lock(file)
+    }
+
+    fn lock_dir(&self, dir: &Path) -> io::Result<Option<Box<dyn Send>>> {
+        RealFileSystem.lock_dir(dir)
+    }
+}
+
+fn wrap(faults: &impl FileFaults, path: &Path, file: Box<dyn LogFile>) -> Box<dyn LogFile> {
+    if !faults.affects(path) {
+        return file;
+    }
+    let (faults, path) = (faults.clone(), path.to_path_buf());
+    Box::new(FaultyFile { faults, path, file })
+}
+
+struct FaultyFile<F> {
+    faults: F,
+    path: PathBuf,
+    file: Box<dyn LogFile>,
+}
+
+impl<F: FileFaults> LogFile for FaultyFile<F> {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(bytes, offset)
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        self.file.length()
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        self.faults.before(FileOperation::Write, &self.path)?;
+        self.faults.write(&*self.file, bytes, offset)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.faults.before(FileOperation::Sync, &self.path)?;
+        self.file.sync()
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        self.faults.before(FileOperation::Allocate, &self.path)?;
+        self.file.allocate(length)
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.file.set_len(length)
+    }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        self.file.is_at(path)
+    }
+}
