@@ -1,23 +1,14 @@
-//! Allocations per command. A batch of any size is one run, and the run is one allocation that the
-//! leader, disk, followers and applications share.
+//! Allocations per command. This is a program of its own, because the counters are process-wide.
 
-use consensus_core::{
-    Epoch, Index, Input, NodeId, Protocol,
-    contract::replicated_log::{Manifest, Membership, Request, SnapshotId},
-    log::Commands,
-    sim::bare::Bare,
-};
+use consensus_core::{Input, NodeId, sim::bare::Bare};
 use raft::{Options, Raft, Timer};
-use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use std::alloc::System;
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-const BATCHES: u64 = 512;
-
 const LEADER: NodeId = NodeId(1);
-const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// Three nodes, the first of which leads; nothing is kept by disks and applications.
 fn led() -> Bare<Raft> {
@@ -30,74 +21,18 @@ fn led() -> Bare<Raft> {
     for timer in [Timer::Quiet, Timer::Election] {
         group.input(LEADER, Input::Timer(timer));
     }
-    group.settle(|_, _| None);
     group
 }
 
-/// The allocations of `BATCHES` batches of `size` commands, excluding the client's commands.
-/// Applied entries are then compacted, as on a long-running node.
-fn round(group: &mut Bare<Raft>, last: &mut u64, size: u64, payload: &[u8]) -> Stats {
-    let mut batch = Commands::default();
-    (0..size).for_each(|_| batch.push(payload));
-    let mut batches: Vec<Commands> = (0..BATCHES).map(|_| batch.clone()).collect();
-    let region = Region::new(ALLOCATOR);
-    while let Some(commands) = batches.pop() {
-        let request = Request::Propose {
-            token: None,
-            commands,
-        };
-        group.input(LEADER, Input::Request(request));
-        group.settle(|_, _| None);
-    }
-    let stats = region.change();
-    *last += BATCHES * size;
-    // A heartbeat, so that every node knows the commit index.
-    group.input(LEADER, Input::Timer(Timer::Heartbeat));
-    group.settle(|_, _| None);
-    for node in NODES {
-        assert_eq!(group.protocol(node).status().commit, Index(*last), "{node}");
-        let manifest = Manifest {
-            id: SnapshotId(u128::from(*last)),
-            index: Index(*last),
-            epoch: Epoch::of_term(1),
-            members: Membership::default(),
-            coming: Vec::new(),
-            size: 0,
-        };
-        let taken = Request::SnapshotTaken(Box::new(manifest));
-        group.input(node, Input::Request(taken));
-    }
-    group.settle(|_, _| None);
-    stats
+fn counters() -> [usize; 3] {
+    let stats = ALLOCATOR.stats();
+    [
+        stats.allocations,
+        stats.reallocations,
+        stats.bytes_allocated,
+    ]
 }
 
-/// A single test, because the allocation counter is process-wide.
-#[test]
-fn a_batch_of_commands_is_one_allocation_whatever_its_size() {
-    let mut group = led();
-    let mut last = 1;
-    for size in [1, 64] {
-        round(&mut group, &mut last, size, &[1; 64]);
-    }
-    for size in [1, 4, 64, 256] {
-        round(&mut group, &mut last, size, &[1; 64]);
-        let found = round(&mut group, &mut last, size, &[1; 64]);
-        println!(
-            "batches of {size}: {} allocations, {} reallocations, {} bytes a batch",
-            found.allocations as f64 / BATCHES as f64,
-            found.reallocations as f64 / BATCHES as f64,
-            found.bytes_allocated as u64 / BATCHES,
-        );
-        // The run, which stores the end offsets of its commands after their bytes.
-        assert_eq!(found.allocations as u64, BATCHES, "{size}");
-        assert!(found.reallocations as u64 <= BATCHES, "{size}");
-        let payload = size * 64;
-        assert!(
-            found.bytes_allocated as u64 <= BATCHES * (payload + 8 * size + 80),
-            "{size}"
-        );
-        let again = round(&mut group, &mut last, size, &[1; 64]);
-        assert_eq!(found.allocations, again.allocations, "{size}");
-        assert_eq!(found.bytes_allocated, again.bytes_allocated, "{size}");
-    }
+consensus_core::contract_tests! { replicated_log for Raft:
+    a_batch_of_any_size_is_one_allocation(led(), Timer::Heartbeat, counters);
 }

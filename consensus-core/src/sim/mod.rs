@@ -29,6 +29,7 @@ mod process;
 mod run;
 pub mod scenario;
 mod subject;
+pub mod suite;
 mod svg;
 mod trace;
 mod transfers;

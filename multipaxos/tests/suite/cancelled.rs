@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, member};
 use consensus_core::{
-    NodeId, Token,
+    Token,
     contract::replicated_log::{Event, MemberChange, Reason, Request},
 };
 use multipaxos::Options;
@@ -58,24 +58,6 @@ fn a_change_of_members_that_never_got_a_slot_is_rejected() {
             "it waits for the slot before"
         );
         cluster.run(SECOND);
-        assert_eq!(rejections(&cluster, leader), expected);
-    }
-}
-
-/// The token may have been reused by then, and that request would appear to have failed.
-#[test]
-fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported() {
-    for (cancels, expected) in [(false, vec![Reason::TransferFailed]), (true, vec![])] {
-        let (mut cluster, leader) = led();
-        let target = if leader == 1 { 2 } else { 1 };
-        cluster.cut(leader, target);
-        let transfer = Request::TransferLeadership {
-            token: TOKEN,
-            to: Some(NodeId(target)),
-        };
-        ask(&mut cluster, leader, transfer, cancels);
-        cluster.run(SECOND);
-        assert_eq!(cluster.leaders(), [leader]);
         assert_eq!(rejections(&cluster, leader), expected);
     }
 }

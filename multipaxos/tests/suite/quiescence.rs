@@ -1,77 +1,14 @@
-//! Quiescence: the cost of an idle group, and its safety under faults and in every order of
-//! messages and reports.
+//! Quiescence in every order of events, beyond the tests of the contract.
 
 use consensus_core::{
-    Algorithm, Members, NodeId, Protocol,
+    Members, NodeId, Protocol,
     contract::replicated_log::{Event, Request},
     fault::FaultKind,
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
-    sim::{Outcome, Settings, World, measure::Laboratory, run_groups, run_hosted},
+    sim::{Outcome, Settings, run_groups},
 };
 use multipaxos::{MultiPaxos, Options, Role};
-use std::{cell::Cell, rc::Rc, time::Duration};
-
-const MINUTE: Duration = Duration::from_secs(60);
-
-#[test]
-fn an_idle_group_costs_next_to_nothing() {
-    let laboratory = Laboratory::<Options> {
-        settle: MINUTE,
-        ..Laboratory::default()
-    };
-    let idle = |prepare| {
-        let idle = laboratory.idle::<MultiPaxos>(prepare, 10 * MINUTE);
-        idle.expect("no violation")
-    };
-    let (awake, resting) = (idle(None), idle(Some(|node| node.may_rest(10))));
-    println!("in ten minutes awake {awake:?}, resting {resting:?}");
-    assert!(awake.messages > 100_000, "{awake:?}");
-    assert!(
-        resting.messages <= 250 && resting.timers <= 100,
-        "{resting:?}"
-    );
-    assert_eq!(
-        (resting.records, resting.leader_changes),
-        (0, 0),
-        "{resting:?}"
-    );
-}
-
-/// Every simulated fault, with hosts that report unreachable nodes. Checks safety, progress of the
-/// healed core, and linearizability.
-#[test]
-fn quiescent_groups_keep_every_guarantee_under_faults() {
-    let rests = Rc::new(Cell::new(0_u64));
-    for seed in 0..400 {
-        let prepare: fn(&mut MultiPaxos) = match seed % 3 {
-            0 => |node| node.may_rest(0),
-            1 => |node| node.may_rest(1),
-            _ => |node| node.may_rest(3),
-        };
-        let (rests, was_resting) = (Rc::clone(&rests), Cell::new(0_u64));
-        let watch = move |world: &World<MultiPaxos>, node: NodeId| {
-            let bit = 1 << node.0;
-            let leads = |it: &&MultiPaxos| it.leader() == Some(node) && it.is_resting();
-            let is = world.protocol(node).filter(leads).is_some();
-            if is != (was_resting.get() & bit > 0) {
-                was_resting.set(was_resting.get() ^ bit);
-                rests.set(rests.get() + u64::from(is));
-            }
-        };
-        let settings = Settings::default();
-        let watch = Some(Box::new(watch) as consensus_core::sim::Watch<MultiPaxos>);
-        let outcome = run_hosted::<MultiPaxos>(seed, &settings, &|_| {}, prepare, None, watch);
-        assert!(
-            outcome.violation.is_none(),
-            "seed {seed}: {:?}\n{}",
-            outcome.violation,
-            outcome.drawn
-        );
-    }
-    println!("leaders quiesced {} times", rests.get());
-    assert!(rests.get() > 1_000, "{}", rests.get());
-}
 
 /// Whether the remaining nodes follow one of them, which knows its whole log as chosen.
 fn serve(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {

@@ -4,7 +4,7 @@ use consensus_core::{
     Protocol as _,
     fault::FaultKind,
     service::Churn,
-    sim::{Outcome, Settings, hold, hold_operated, hold_readmitted, repeats, run_with},
+    sim::{Outcome, Settings, hold, hold_operated, hold_readmitted, run_with},
 };
 use multipaxos::MultiPaxos;
 use std::time::Duration;
@@ -16,35 +16,18 @@ fn replay(outcome: &Outcome) -> String {
     )
 }
 
-/// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
-#[test]
-fn three_hundred_seeds_keep_every_guarantee() {
-    let sum = hold::<MultiPaxos>(0..300, &Settings::default(), &|_| {});
-    sum.assert_busy(12, 10_000);
-}
-
 /// The disk of the leader stays full, and nothing is written that would depose the leader.
 #[test]
 fn an_idle_leader_with_a_full_disk_is_replaced() {
     hold::<MultiPaxos>(2_017_971..2_017_972, &Settings::default(), &|_| {});
 }
 
-fn restless(options: &mut multipaxos::Options) {
+pub(crate) fn enable_churn(options: &mut multipaxos::Options) {
     options.unrest = Churn {
         every: 7,
         voters: true,
     };
     options.alpha = 2 + options.alpha % 30;
-}
-
-/// Voters and learners change constantly, several at a time. All nodes are healed at the end, so
-/// progress is required whichever of them vote by then.
-#[test]
-fn members_and_leaders_may_change_under_faults() {
-    for seed in 0..500 {
-        let outcome = run_with::<MultiPaxos>(seed, &Settings::default(), &restless, None);
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
-    }
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
@@ -61,15 +44,7 @@ fn operated(options: &mut multipaxos::Options, may_rest: bool) {
 #[test]
 fn nodes_may_be_replaced_under_faults() {
     hold_operated::<MultiPaxos>(0..300, &operated, |node| node.may_rest(1));
-}
-
-/// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
-/// candidates and restarted nodes then get their entries from the disk.
-#[test]
-fn logs_may_be_evicted_from_memory_under_faults() {
-    let sum = hold::<MultiPaxos>(10_000..10_040, &Settings::default(), &|_| {});
-    let reads = sum.checks["evicted entries are on disk"];
-    assert!(reads > 2_000, "only {reads} reads");
+    // These seeds also evict entries from memory.
     hold_operated::<MultiPaxos>(10_080..10_100, &operated, |node| node.may_rest(1));
 }
 
@@ -117,36 +92,10 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
     assert!(skewed > 300, "few clocks were off: {skewed}");
 }
 
-/// The log keeps nothing for replicas that are behind: they need snapshots.
-#[test]
-fn replicas_that_fall_behind_catch_up_by_snapshots() {
-    let forgetful = |options: &mut multipaxos::Options| {
-        (options.snapshot_bytes, options.keep_bytes) = (60, 0);
-    };
-    let mut snapshots = (0, 0);
-    for seed in 0..100 {
-        let outcome = run_with::<MultiPaxos>(seed, &Settings::default(), &forgetful, None);
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
-        snapshots.0 += outcome.snapshots.0;
-        snapshots.1 += outcome.snapshots.1;
-    }
-    println!("{snapshots:?} snapshots kept and received");
-    assert!(
-        snapshots.0 > 1_000 && snapshots.1 > 60,
-        "few snapshots: {snapshots:?}"
-    );
-}
-
-/// The seed determines the whole run.
-#[test]
-fn the_same_seed_takes_the_same_steps() {
-    repeats::<MultiPaxos>(1_000..1_020);
-}
-
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::first_violation;
+    use consensus_core::sim::{OperatorRun, first_violation, run_with_operator};
     use multipaxos::{Options, PlantedBug};
 
     /// How many seeds each planted bug may survive. A late acceptance has to arrive when its
@@ -168,6 +117,17 @@ mod planted {
     }
 
     #[test]
+    fn a_node_that_asks_only_the_members_in_its_log_is_found() {
+        let mut violations = (0..500).filter_map(|seed| {
+            let mut run = OperatorRun::<MultiPaxos>::default();
+            run.prepare = Some(MultiPaxos::ask_only_listed_members);
+            let (outcome, _) = run_with_operator(seed, &Settings::default(), run);
+            outcome.violation
+        });
+        assert!(violations.any(|violation| violation.property == "members catch up"));
+    }
+
+    #[test]
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
             let Some(seeds) = bound(fault) else {
@@ -183,7 +143,7 @@ mod planted {
             let plant = |options: &mut Options| {
                 options.fault = Some(fault);
                 if changes {
-                    restless(options);
+                    enable_churn(options);
                 }
             };
             let found = first_violation::<MultiPaxos>(0..seeds, &Settings::default(), &plant);

@@ -1,6 +1,7 @@
 //! The Paxos tests. They are one program, because their shared code dominates the compile time.
 
 mod cluster;
+mod contract;
 mod cost;
 mod model;
 mod paper;

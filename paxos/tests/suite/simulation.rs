@@ -1,37 +1,7 @@
 //! Paxos in the simulator, under all its faults.
 
-use consensus_core::sim::{Settings, hold, repeats, run, run_with};
+use consensus_core::sim::{Settings, run_with};
 use paxos::Paxos;
-
-/// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
-#[test]
-fn three_hundred_seeds_keep_every_guarantee() {
-    let sum = hold::<Paxos>(0..300, &Settings::default(), &|_| {});
-    sum.assert_busy(12, 10_000);
-}
-
-/// The seed determines the whole run.
-#[test]
-fn the_same_seed_takes_the_same_steps() {
-    repeats::<Paxos>(1_000..1_020);
-}
-
-/// Recording a trace does not change a run.
-#[test]
-fn tracing_does_not_change_a_run() {
-    let seen = Settings {
-        trace: true,
-        ..Settings::default()
-    };
-    for seed in 0..5 {
-        let (with, without) = (
-            run::<Paxos>(seed, &seen),
-            run::<Paxos>(seed, &Settings::default()),
-        );
-        assert_eq!(with.trace_hash, without.trace_hash);
-        assert!(!with.trace.is_empty() && without.trace.is_empty());
-    }
-}
 
 /// A wrong configuration is a violation and not a panic.
 #[test]

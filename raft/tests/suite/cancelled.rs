@@ -2,11 +2,10 @@
 
 use crate::cluster::Group;
 use consensus_core::{
-    Index, Input, NodeId, Protocol as _, Token,
-    contract::replicated_log::{Event, Reason, Request},
+    Index, Input, Protocol as _, Token,
+    contract::replicated_log::{Event, Request},
     log::Commands,
 };
-use raft::Timer;
 
 const TOKEN: Token = Token(7);
 
@@ -19,26 +18,6 @@ fn told(group: &mut Group) -> Vec<Event> {
         _ => false,
     });
     of_token.collect()
-}
-
-/// The token may have been reused by then, and that request would appear to have failed.
-#[test]
-fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported() {
-    let rejected = Event::Rejected {
-        token: Some(TOKEN),
-        reason: Reason::TransferFailed,
-    };
-    for (cancels, expected) in [(false, vec![rejected]), (true, vec![])] {
-        let mut group = Group::led(3);
-        let to = Some(NodeId(2));
-        let transfer = Request::TransferLeadership { token: TOKEN, to };
-        let cancel = cancels.then_some(Request::Cancel { token: TOKEN });
-        for request in [transfer].into_iter().chain(cancel) {
-            group.node(1).batch([Input::Request(request)]);
-        }
-        group.node(1).batch([Input::Timer(Timer::Transfer)]);
-        assert_eq!(told(&mut group), expected);
-    }
 }
 
 #[test]

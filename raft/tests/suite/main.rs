@@ -2,6 +2,7 @@
 
 mod cancelled;
 mod cluster;
+mod contract;
 mod cost;
 mod former_disk;
 mod groups;
@@ -13,7 +14,6 @@ mod manifests;
 mod membership;
 mod model;
 mod nodes;
-mod operator;
 mod own_disk;
 mod paper;
 mod quiescence;

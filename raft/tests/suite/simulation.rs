@@ -3,10 +3,9 @@
 use consensus_core::{
     Algorithm, NodeId, Protocol as _,
     fault::FaultKind,
-    service::Churn,
     sim::{
-        Outcome, Settings, World, hold, hold_operated, hold_readmitted, measure::Laboratory, run,
-        run_watched, run_with,
+        Outcome, Settings, World, hold_operated, hold_readmitted, measure::Laboratory, run,
+        run_watched, run_with, suite::common::seeds_keep_every_guarantee,
     },
 };
 use raft::Raft;
@@ -22,17 +21,7 @@ fn replay(outcome: &Outcome) -> String {
 /// Safety under faults, then progress of the healed core, then a linearizable history: every seed.
 #[test]
 fn three_hundred_seeds_keep_every_guarantee() {
-    let sum = hold::<Raft>(0..300, &Settings::default(), &|_| {});
-    assert!(
-        sum.faults.len() >= 12,
-        "too few kinds of fault were injected: {:?}",
-        sum.faults
-    );
-    assert!(
-        sum.operations - sum.unknown > 10_000,
-        "too few operations completed: {}",
-        sum.operations
-    );
+    let sum = seeds_keep_every_guarantee::<Raft>(0..300);
     assert!(
         sum.snapshots.0 > 1_000 && sum.snapshots.1 > 30,
         "few snapshots: {:?}",
@@ -74,22 +63,6 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
     );
 }
 
-/// Voters change one at a time and jointly. All nodes are healed at the end, so progress is
-/// required whichever of them vote by then.
-#[test]
-fn members_and_leaders_may_change_under_faults() {
-    let restless = |options: &mut raft::Options| {
-        options.unrest = Churn {
-            every: 7,
-            voters: true,
-        };
-    };
-    for seed in 0..200 {
-        let outcome = run_with::<Raft>(seed, &Settings::default(), &restless, None);
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
-    }
-}
-
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
 fn operated(options: &mut raft::Options, may_rest: bool) {
     if may_rest {
@@ -101,15 +74,7 @@ fn operated(options: &mut raft::Options, may_rest: bool) {
 #[test]
 fn nodes_may_be_replaced_under_faults() {
     hold_operated::<Raft>(0..300, &operated, |node| node.may_rest(1));
-}
-
-/// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
-/// candidates and restarted nodes then get their entries from the disk.
-#[test]
-fn logs_may_be_evicted_from_memory_under_faults() {
-    let sum = hold::<Raft>(10_000..10_080, &Settings::default(), &|_| {});
-    let reads = sum.checks["evicted entries are on disk"];
-    assert!(reads > 2_000, "only {reads} reads");
+    // These seeds also evict entries from memory.
     hold_operated::<Raft>(10_080..10_120, &operated, |node| node.may_rest(1));
 }
 
@@ -136,26 +101,6 @@ fn a_failure_while_nodes_are_replaced_names_the_call_that_repeats_it() {
         let call = format!("run_operated::<Raft>({seed}, ");
         assert!(text.contains(&call) && text.ends_with(rest), "{text}");
     }
-}
-
-/// The log keeps nothing for followers that are behind: they need snapshots.
-#[test]
-fn nodes_that_fall_behind_catch_up_by_snapshots() {
-    let forgetful = |options: &mut raft::Options| {
-        (options.snapshot_bytes, options.keep_bytes) = (60, 0);
-    };
-    let mut snapshots = (0, 0);
-    for seed in 0..100 {
-        let outcome = run_with::<Raft>(seed, &Settings::default(), &forgetful, None);
-        assert!(outcome.violation.is_none(), "{}", replay(&outcome));
-        snapshots.0 += outcome.snapshots.0;
-        snapshots.1 += outcome.snapshots.1;
-    }
-    println!("{snapshots:?} snapshots kept and received");
-    assert!(
-        snapshots.0 > 1_000 && snapshots.1 > 60,
-        "few snapshots: {snapshots:?}"
-    );
 }
 
 /// Nodes are killed and start again while all logs keep their entries: a leader sends a snapshot only to a node
@@ -208,27 +153,6 @@ fn without_the_quorum_check_safety_holds() {
             assert_eq!(violation.property, "liveness", "{}", replay(&outcome));
         }
     }
-}
-
-/// The seed determines the whole run.
-#[test]
-fn the_same_seed_takes_the_same_steps() {
-    let hashes = |_| -> Vec<_> {
-        let outcomes = (1_000..1_020).map(|seed| run::<Raft>(seed, &Settings::default()));
-        outcomes
-            .map(|outcome| (outcome.trace_hash, outcome.events))
-            .collect()
-    };
-    let [first, second] = [0, 1].map(hashes);
-    assert_eq!(first, second);
-    let mut different = first.clone();
-    different.sort_unstable();
-    different.dedup();
-    assert_eq!(
-        different.len(),
-        first.len(),
-        "different seeds took the same steps"
-    );
 }
 
 /// Even between a quorum check and the next heartbeat, an observer must not see a healthy node as

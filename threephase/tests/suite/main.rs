@@ -1,6 +1,7 @@
 //! The three-phase commit tests. They are one program, because their shared code dominates the
 //! compile time.
 
+mod contract;
 mod cost;
 mod divided;
 mod limits;

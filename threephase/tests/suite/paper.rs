@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use consensus_core::{
     Boot, Input, NodeId, Protocol as _, Wire,
-    contract::atomic_commit::{AbortReason, Event, Kept, Outcome, Request, Transaction, Vote},
+    contract::atomic_commit::{AbortReason, Event, Kept, Outcome, Request, Transaction},
     sim::manual_cluster::{self, first},
 };
 use std::collections::BTreeSet;
@@ -78,39 +78,6 @@ fn holds(c: &mut Cluster, node: u16, record: impl Fn(&Record) -> bool) -> bool {
     c.node(node).disk.values().any(record)
 }
 
-/// [GrayLamport06 §2], AC4: nothing fails and all are prepared: commit.
-#[test]
-fn all_vote_yes_and_nothing_fails_commits() {
-    for mode in MODES {
-        for nodes in [1, 2, 3, 5, 7] {
-            let mut c = cluster(nodes, mode);
-            let all: Vec<u16> = (1..=nodes).collect();
-            c.begin(1, &all);
-            c.settle();
-            assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
-            assert_eq!(outcomes(&mut c, &all), [Some(Outcome::Commit)].into());
-            assert_eq!(c.node(1).protocol.status().live, 0);
-        }
-    }
-}
-
-/// [GrayLamport06 §2]: commit needs every participant prepared. One no is an abort, whose reason names the participant.
-#[test]
-fn one_no_aborts_everywhere() {
-    for mode in MODES {
-        let mut c = cluster(3, mode);
-        c.refusing = vec![2];
-        c.begin(1, &[1, 2, 3]);
-        c.settle();
-        let reason = AbortReason::VotedNo {
-            node: NodeId(2),
-            reason: "no".into(),
-        };
-        assert_eq!(c.answer(1), Some((Outcome::Abort, reason)));
-        assert_eq!(outcomes(&mut c, &[1, 3]), [Some(Outcome::Abort)].into());
-    }
-}
-
 /// A coordinator that still waits for votes may abort \[Skeen81\]: a missing vote counts as no.
 #[test]
 fn a_missing_vote_aborts_in_time() {
@@ -125,52 +92,6 @@ fn a_missing_vote_aborts_in_time() {
         let late = AbortReason::Timeout { node: NodeId(3) };
         assert_eq!(c.answer(1), Some((Outcome::Abort, late)));
         assert_eq!(outcomes(&mut c, &[1, 2, 3]), [Some(Outcome::Abort)].into());
-    }
-}
-
-/// It has nothing to do in the later phases, and may not even know the transaction any more.
-#[test]
-fn a_resource_that_has_only_read_gets_no_outcome() {
-    for mode in MODES {
-        for (outcome, restarts) in [
-            (Outcome::Commit, false),
-            (Outcome::Commit, true),
-            (Outcome::Abort, false),
-            (Outcome::Abort, true),
-        ] {
-            let mut c = cluster(3, mode);
-            c.silent = vec![2, 3];
-            c.begin(1, &[1, 2, 3]);
-            c.settle();
-            let (transaction, vote) = (T, Vote::ReadOnly);
-            c.ask(3, Request::Vote { transaction, vote });
-            if restarts {
-                c.crash(3);
-            }
-            c.settle();
-            match outcome {
-                Outcome::Commit => {
-                    let vote = Vote::Yes { redo: Bytes::new() };
-                    c.ask(2, Request::Vote { transaction, vote });
-                }
-                Outcome::Abort => c.ask(1, Request::Abort { transaction }),
-            }
-            c.settle();
-            assert_eq!(c.answer(1).map(|(outcome, _)| outcome), Some(outcome));
-            assert_eq!(
-                c.node(1).protocol.status().live,
-                0,
-                "it is not acknowledged"
-            );
-            // The inquiry is the only message that it receives about the transaction.
-            for _ in 0..2 {
-                let mut events = c.node(3).events.iter();
-                let heard = events.find(|event| !matches!(event, Event::Prepare { .. }));
-                assert_eq!(heard, None);
-                c.crash(3);
-                c.settle();
-            }
-        }
     }
 }
 
@@ -490,39 +411,6 @@ fn a_commit_that_is_prepared_again_is_committed_again() {
         let transactions = vec![second];
         c.ask(2, Request::FoundPrepared { transactions });
         assert_eq!(c.outcome(2, second), Some(Outcome::Commit));
-    }
-}
-
-/// Outcomes that a checkpoint covers are not sent to the resource again; the others are, in order.
-/// The same holds for a rewritten log.
-#[test]
-fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes() {
-    for mode in MODES {
-        let mut c = cluster(2, mode);
-        for token in 1..=4 {
-            c.begin(token, &[1, 2]);
-            c.settle();
-            if token == 2 {
-                let state = Bytes::from_static(b"two");
-                c.ask(2, Request::Checkpoint { state });
-            }
-        }
-        for rewritten in [false, true] {
-            if rewritten {
-                let last = c.node(2).last();
-                while c.node(2).disk.keys().next().is_some_and(|lsn| *lsn <= last) {
-                    c.input(2, Input::Reclaim(last.next()));
-                }
-            }
-            c.crash(2);
-            let told: Vec<_> = c.node(2).events.iter().collect();
-            assert!(matches!(told[0], Event::Restore { state } if state == "two"));
-            let commits = told.iter().filter_map(|event| match event {
-                Event::Commit { transaction, .. } => Some(transaction.sequence),
-                _ => None,
-            });
-            assert_eq!(commits.collect::<Vec<_>>(), [3, 4]);
-        }
     }
 }
 

@@ -3,13 +3,11 @@
 //! in the database that is to be aborted.
 
 use consensus_core::{
-    Algorithm as _, Boot, Effects, Input, Lsn, Members, NodeId, Protocol as _, Time, Token,
-    contract::atomic_commit::{
-        AbortReason, Event, Kept, Outcome, Reason, Request, Transaction, Unresolved, Vote,
-    },
+    Algorithm as _, Boot, Effects, Input, NodeId, Protocol as _, Time, Token,
+    contract::atomic_commit::{AbortReason, Event, Kept, Outcome, Request, Transaction, Vote},
     sim::manual_cluster::{self, first},
 };
-use threephase::{Message, Mode, Options, Record, ThreePhase, Timer};
+use threephase::{Message, Mode, Options, ThreePhase, Timer};
 
 type Cluster = manual_cluster::Cluster<ThreePhase>;
 
@@ -28,26 +26,6 @@ fn is_acknowledged_when_the_resource_has_responded(c: &mut Cluster) {
     c.ask(2, Request::Done { transaction, kept });
     c.settle();
     assert_eq!(c.node(1).protocol.status().live, 0);
-}
-
-/// The log records the abort, but not that the resource has applied it.
-#[test]
-fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_applied_it() {
-    for is_rewritten in [false, true] {
-        let mut c = Cluster::new(3, &Options::default());
-        (c.slow, c.refusing) = (vec![2], vec![3]);
-        c.begin(1, &[2, 3]);
-        c.settle();
-        assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
-        assert_eq!(c.node(1).protocol.status().live, 1);
-        let last = c.node(2).last();
-        while is_rewritten && c.node(2).disk.keys().any(|lsn| *lsn <= last) {
-            c.input(2, Input::Reclaim(last.next()));
-        }
-        c.crash(2);
-        c.settle();
-        is_acknowledged_when_the_resource_has_responded(&mut c);
-    }
 }
 
 /// The node was killed when its database had prepared the work, and before its own log had the vote.
@@ -106,48 +84,6 @@ fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
     }
 }
 
-/// Nothing is in doubt then, and later the coordinator rejects all new transactions.
-#[test]
-fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator() {
-    let mut c = Cluster::new(3, &Options::default());
-    c.slow = vec![3];
-    c.begin(1, &[2, 3]);
-    c.settle();
-    let waits = Unresolved::default().with_unconfirmed(Some(Time::ZERO));
-    assert_eq!(c.node(1).protocol.unresolved(), Some(waits));
-    c.crash(1);
-    c.settle();
-    assert_eq!(c.node(1).protocol.unresolved(), Some(waits));
-    let (transaction, kept) = (T, Kept::Resource);
-    c.ask(3, Request::Done { transaction, kept });
-    c.settle();
-    let nothing = Unresolved::default();
-    assert_eq!(c.node(1).protocol.unresolved(), Some(nothing));
-}
-
-/// The status text is built several times per second. An operator asks for the whole list.
-#[test]
-fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions() {
-    let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
-    let config = ThreePhase::config(&Options::default(), &members, NodeId(2));
-    let voted = |sequence| {
-        let record = Record::Voted {
-            transaction: Transaction { sequence, ..T },
-            participants: vec![(NodeId(2), Boot(1))],
-            redo: "it".into(),
-            oldest_live: T,
-        };
-        (Lsn(sequence), record)
-    };
-    let records = (1..=10_000).map(voted);
-    let node = ThreePhase::recover(config.expect("they fit"), Boot(2), records);
-    let node = node.expect("a legal disk");
-    let text = node.describe();
-    assert!(text.len() < 20_000, "{} bytes", text.len());
-    assert!(text.starts_with("10000 transactions are in doubt"));
-    assert_eq!(node.status().in_doubt.len(), 10_000);
-}
-
 /// Without a node to wait for, an operator would be asked to look at the resource.
 #[test]
 fn the_only_participant_waits_for_its_coordinator() {
@@ -159,31 +95,6 @@ fn the_only_participant_waits_for_its_coordinator() {
     c.ask(2, Request::Vote { transaction, vote });
     let in_doubt = c.node(2).protocol.status().in_doubt;
     assert_eq!(in_doubt, [(T, vec![NodeId(1)])]);
-}
-
-/// A participant begins no transactions, and cannot report the outcome of one: its coordinator may
-/// have committed it, and be down.
-#[test]
-fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
-    let mut c = Cluster::new(3, &Options::default());
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    let (token, transaction) = (Token(2), T);
-    let work = vec![(NodeId(3), "it".into())];
-    let rejected = Event::Rejected {
-        token,
-        reason: Reason::NotCoordinator {
-            hint: Some(NodeId(1)),
-        },
-    };
-    for request in [
-        Request::Inquire { token, transaction },
-        Request::Begin { token, work },
-    ] {
-        c.node(2).events.clear();
-        c.ask(2, request);
-        assert!(c.node(2).events.contains(&rejected));
-    }
 }
 
 /// A coordinator that is also a participant has restarted, and the others may still commit.

@@ -3,7 +3,7 @@
 
 use consensus_core::{
     fault::FaultKind,
-    sim::{Outcome, Settings, hold, repeats, run_with},
+    sim::{Outcome, Settings, hold, run_with},
 };
 use threephase::{Mode, Options, ThreePhase};
 
@@ -107,12 +107,6 @@ fn the_same_partitions_do_not_divide_quorum_mode() {
         );
         assert!(outcome.expected.is_none());
     }
-}
-
-/// The seed determines the whole run.
-#[test]
-fn the_same_seed_takes_the_same_steps() {
-    repeats::<ThreePhase>(1_000..1_010);
 }
 
 /// Each planted bug breaks one rule; each has to be found within a stated number of seeds. Run by

@@ -5,7 +5,7 @@ use crate::presumptions::{ALL, Cluster, cluster, each};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Input, NodeId, Protocol as _,
-    contract::atomic_commit::{AbortReason, Event, Kept, Outcome, Request, Transaction},
+    contract::atomic_commit::{AbortReason, Kept, Outcome, Request, Transaction},
     sim::manual_cluster::first,
 };
 use twophase::{Message, Options, Presumption, Record, Timer};
@@ -41,29 +41,6 @@ fn a_rewritten_log_recovers_the_same_state() {
             assert_eq!(before.live, after.live);
         }
     }
-}
-
-/// Commits that a checkpoint covers are not sent to the resource again; the others are, in order.
-#[test]
-fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes() {
-    let mut c = cluster(2, &Options::default());
-    for token in 1..=4 {
-        c.begin(token, &[1, 2]);
-        c.settle();
-        if token == 2 {
-            let state = Bytes::from_static(b"two");
-            c.input(2, Input::Request(Request::Checkpoint { state }));
-        }
-    }
-    c.crash(2);
-    let told: Vec<_> = c.node(2).events.iter().collect();
-    assert!(matches!(told[0], Event::Restore { state } if state == "two"));
-    let commits = told.iter().filter_map(|event| match event {
-        Event::Commit { transaction, redo } => Some((transaction.sequence, redo.clone())),
-        _ => None,
-    });
-    let redo = Bytes::from_static(b"work");
-    assert_eq!(commits.collect::<Vec<_>>(), [(3, redo.clone()), (4, redo)]);
 }
 
 /// Node 2 votes for `transaction`, and an operator decides there before it receives more.
@@ -315,37 +292,6 @@ fn an_orphan_of_the_resource_is_aborted() {
     let transactions = vec![orphan];
     c.input(2, Input::Request(Request::FoundPrepared { transactions }));
     assert_eq!(c.outcome(2, orphan), Some(Outcome::Abort));
-}
-
-/// The resource of node 2 does not confirm an abort: an operator has committed it there. The coordinator remembers the
-/// transaction until that is settled, although the log says only that it was aborted, or nothing any more.
-#[test]
-fn an_abort_is_not_acknowledged_after_a_restart_before_the_resource_has_applied_it() {
-    for presumption in [Presumption::Commit, Presumption::Nothing] {
-        for is_rewritten in [false, true] {
-            let mut c = cluster(3, &each(presumption));
-            (c.slow, c.refusing) = (vec![2], vec![3]);
-            c.begin(1, &[2, 3]);
-            c.settle();
-            let transaction = first(1);
-            assert_eq!(c.outcome(2, transaction), Some(Outcome::Abort));
-            assert_eq!(c.node(1).protocol.status().live, 1);
-            if is_rewritten {
-                rewrite_log(&mut c, 2);
-            }
-            c.crash(2);
-            c.settle();
-            c.expire(1, Timer::Acknowledgements(transaction));
-            c.settle();
-            let told = c.outcome(2, transaction);
-            assert_eq!(told, Some(Outcome::Abort), "{presumption:?} {is_rewritten}");
-            assert_eq!(c.node(1).protocol.status().live, 1);
-            let kept = Kept::Resource;
-            c.ask(2, Request::Done { transaction, kept });
-            c.settle();
-            assert_eq!(c.node(1).protocol.status().live, 0);
-        }
-    }
 }
 
 /// A coordinator that presumes abort never resends one. A transaction that an operator committed in

@@ -2,6 +2,7 @@
 //! compile time.
 
 mod abstract_machine;
+mod contract;
 mod cost;
 mod garbage;
 mod long_work;

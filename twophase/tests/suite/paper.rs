@@ -3,30 +3,11 @@
 use crate::presumptions::{ALL, cluster, each};
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm as _, Boot, Input, Lsn, Members, NodeId, Protocol as _, Token, Wire,
+    Algorithm as _, Boot, Input, NodeId, Protocol as _, Token, Wire,
     contract::atomic_commit::{AbortReason, Event, Outcome, Reason, Request, Transaction},
     sim::manual_cluster::first,
 };
-use twophase::{Message, Options, Presumption, Record, Timer, TwoPhase};
-
-/// AC4, *non-triviality*: all vote yes and nothing fails: commit.
-#[test]
-fn all_vote_yes_and_nothing_fails_commits() {
-    for presumption in ALL {
-        for nodes in [1, 2, 3, 5, 7] {
-            let mut c = cluster(nodes, &each(presumption));
-            let participants: Vec<u16> = (1..=nodes).collect();
-            c.begin(1, &participants);
-            c.settle();
-            assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
-            for node in 1..=nodes {
-                assert_eq!(c.outcome(node, first(1)), Some(Outcome::Commit));
-                assert_eq!(c.node(node).protocol.status().in_doubt, []);
-            }
-            assert_eq!(c.node(1).protocol.status().live, 0);
-        }
-    }
-}
+use twophase::{Message, Options, Presumption, Record, Timer};
 
 /// TP-13: its locks are held for as long, so operators must see it.
 #[test]
@@ -40,32 +21,6 @@ fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     c.settle();
     let over = c.node(2).protocol.unresolved().expect("it commits");
     assert_eq!((over.in_doubt, over.since), (0, None));
-}
-
-/// The status text is built several times per second. An operator asks for the whole list.
-#[test]
-fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions() {
-    let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
-    let config = TwoPhase::config(&Options::default(), &members, NodeId(2));
-    let voted = |sequence| {
-        let record = Record::Prepared {
-            transaction: Transaction {
-                sequence,
-                ..first(1)
-            },
-            presumption: Presumption::Abort,
-            participants: vec![(NodeId(2), Boot(1))],
-            redo: "it".into(),
-        };
-        (Lsn(sequence), record)
-    };
-    let records = (1..=10_000).map(voted);
-    let node = TwoPhase::recover(config.expect("they fit"), Boot(2), records);
-    let node = node.expect("a legal disk");
-    let text = node.describe();
-    assert!(text.len() < 20_000, "{} bytes", text.len());
-    assert!(text.starts_with("10000 transactions are in doubt"));
-    assert_eq!(node.status().in_doubt.len(), 10_000);
 }
 
 /// A decision for a transaction that the node does not have, such as a mistyped one, changes nothing in the list.
@@ -113,25 +68,6 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
         2,
         "its true outcome is still missing"
     );
-}
-
-/// AC3: one no aborts everywhere, and its reason reaches the client.
-#[test]
-fn one_no_aborts_everywhere() {
-    for presumption in ALL {
-        let mut c = cluster(3, &each(presumption));
-        c.refusing = vec![2];
-        c.begin(1, &[1, 2, 3]);
-        c.settle();
-        let reason = AbortReason::VotedNo {
-            node: NodeId(2),
-            reason: "no".into(),
-        };
-        assert_eq!(c.answer(1), Some((Outcome::Abort, reason)));
-        assert_eq!(c.outcome(1, first(1)), Some(Outcome::Abort));
-        assert_eq!(c.outcome(3, first(1)), Some(Outcome::Abort));
-        assert_eq!(c.node(1).protocol.status().live, 0);
-    }
 }
 
 /// TP-18: a timer that fires although the last yes has come is ignored, and so is the yes that comes
@@ -183,24 +119,6 @@ fn an_invalid_transaction_is_rejected() {
     }
     let (token, work) = (Token(4), vec![(NodeId(1), Bytes::new())]);
     c.input(2, Input::Request(Request::Begin { token, work }));
-    let rejected = Event::Rejected {
-        token,
-        reason: Reason::NotCoordinator {
-            hint: Some(NodeId(1)),
-        },
-    };
-    assert!(c.node(2).events.contains(&rejected));
-}
-
-/// A participant cannot report the outcome of a transaction: its coordinator may have committed it,
-/// and be down.
-#[test]
-fn a_client_that_asks_a_participant_is_sent_to_the_coordinator() {
-    let mut c = cluster(3, &Options::default());
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    let (token, transaction) = (Token(2), first(1));
-    c.ask(2, Request::Inquire { token, transaction });
     let rejected = Event::Rejected {
         token,
         reason: Reason::NotCoordinator {

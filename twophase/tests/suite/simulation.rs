@@ -1,6 +1,6 @@
 //! Simulation of two-phase commit, under every fault that the simulator can inject.
 
-use consensus_core::sim::{Settings, hold, repeats};
+use consensus_core::sim::{Settings, hold};
 use twophase::TwoPhase;
 
 /// TP-28: safety under faults, then progress of the healed core, then money and outcomes that add up: every
@@ -9,12 +9,6 @@ use twophase::TwoPhase;
 fn tp28_three_hundred_seeds_keep_every_guarantee() {
     let sum = hold::<TwoPhase>(0..300, &Settings::default(), &|_| {});
     sum.assert_busy(12, 10_000);
-}
-
-/// The seed determines the whole run.
-#[test]
-fn the_same_seed_takes_the_same_steps() {
-    repeats::<TwoPhase>(1_000..1_020);
 }
 
 #[cfg(feature = "faults")]

@@ -4,7 +4,7 @@ use crate::presumptions::{Cluster, cluster, each};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Input, NodeId, Protocol as _, Token,
-    contract::atomic_commit::{AbortReason, Event, Outcome, Request, Transaction, Vote},
+    contract::atomic_commit::{AbortReason, Outcome, Request, Transaction, Vote},
     sim::manual_cluster::first,
 };
 use std::time::Duration;
@@ -335,56 +335,5 @@ fn no_client_makes_a_yes_look_like_a_read_only_vote() {
         c.ask(3, Request::Vote { transaction, vote });
         c.settle();
         assert_eq!(c.outcome(3, transaction), Some(Outcome::Commit));
-    }
-}
-
-/// It has nothing to do in the second phase, and may not even know the transaction any more.
-#[test]
-fn a_resource_that_has_only_read_gets_no_outcome() {
-    let all_take_part = Options {
-        read_only: false,
-        ..Options::default()
-    };
-    for options in [all_take_part, each(Presumption::Nothing)] {
-        for (outcome, restarts) in [
-            (Outcome::Commit, false),
-            (Outcome::Commit, true),
-            (Outcome::Abort, false),
-            (Outcome::Abort, true),
-        ] {
-            let mut c = cluster(3, &options);
-            c.silent = vec![2, 3];
-            c.begin(1, &[2, 3]);
-            c.settle();
-            let transaction = first(1);
-            let vote = Vote::ReadOnly;
-            c.ask(3, Request::Vote { transaction, vote });
-            if restarts {
-                c.crash(3);
-            }
-            c.settle();
-            match outcome {
-                Outcome::Commit => {
-                    let vote = Vote::Yes { redo: Bytes::new() };
-                    c.ask(2, Request::Vote { transaction, vote });
-                }
-                Outcome::Abort => c.ask(1, Request::Abort { transaction }),
-            }
-            c.settle();
-            assert_eq!(c.answer(1).map(|(outcome, _)| outcome), Some(outcome));
-            assert_eq!(
-                c.node(1).protocol.status().live,
-                0,
-                "it is not acknowledged"
-            );
-            // The inquiry is the only message that it receives about the transaction.
-            for _ in 0..2 {
-                let mut events = c.node(3).events.iter();
-                let heard = events.find(|event| !matches!(event, Event::Prepare { .. }));
-                assert_eq!(heard, None);
-                c.crash(3);
-                c.settle();
-            }
-        }
     }
 }

@@ -128,11 +128,6 @@ impl Cluster {
         );
     }
 
-    /// The last record on a node's disk.
-    pub(crate) fn written(&self, node: u16) -> Lsn {
-        self[node].last()
-    }
-
     pub(crate) fn status(&self, node: u16) -> Status {
         self.protocol(node).status()
     }

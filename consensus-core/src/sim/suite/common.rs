@@ -1,0 +1,36 @@
+//! Tests for an algorithm of any contract.
+
+use crate::{
+    Algorithm,
+    sim::{Outcome, Settings, hold, repeats, run},
+};
+use core::ops::Range;
+
+/// Checks safety under faults, progress after healing, and the clients' history. The seeds must
+/// complete 10,000 operations, which takes up to 300 of them. Returns the sum of their counts.
+pub fn seeds_keep_every_guarantee<A: Algorithm>(seeds: Range<u64>) -> Outcome {
+    let sum = hold::<A>(seeds, &Settings::default(), &|_| {});
+    sum.assert_busy(12, 10_000);
+    sum
+}
+
+/// The seed determines the whole run.
+pub fn the_same_seed_takes_the_same_steps<A: Algorithm>(seeds: Range<u64>) {
+    repeats::<A>(seeds);
+}
+
+/// Recording a trace does not change a run.
+pub fn tracing_does_not_change_a_run<A: Algorithm>(seeds: Range<u64>) {
+    let traced = Settings {
+        trace: true,
+        ..Settings::default()
+    };
+    for seed in seeds {
+        let (with, without) = (
+            run::<A>(seed, &traced),
+            run::<A>(seed, &Settings::default()),
+        );
+        assert_eq!(with.trace_hash, without.trace_hash);
+        assert!(!with.trace.is_empty() && without.trace.is_empty());
+    }
+}

@@ -1,0 +1,27 @@
+//! Tests for every algorithm of a contract. Each public function is one test, which panics if the
+//! algorithm fails it. [`contract_tests!`](crate::contract_tests) runs those that apply to the
+//! features of an algorithm, with its own seeds and options.
+
+pub mod atomic_commit;
+pub mod common;
+pub mod register;
+pub mod replicated_log;
+pub mod snapshots;
+
+/// Defines one test for each listed function of a module of [`suite`](crate::sim::suite).
+///
+/// ```text
+/// consensus_core::contract_tests! { common for MyProtocol:
+///     seeds_keep_every_guarantee(0..300);
+///     the_same_seed_takes_the_same_steps(0..20);
+/// }
+/// ```
+#[macro_export]
+macro_rules! contract_tests {
+    ($suite:ident for $algorithm:ty: $($name:ident($($argument:expr),*);)*) => {
+        $(#[test]
+        fn $name() {
+            $crate::sim::suite::$suite::$name::<$algorithm>($($argument),*);
+        })*
+    };
+}

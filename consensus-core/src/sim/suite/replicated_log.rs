@@ -1,0 +1,279 @@
+//! Tests for replicated logs. An `adjust` parameter changes the options that a seed has drawn.
+
+use crate::{
+    Algorithm, Input, NodeId, Token,
+    contract::replicated_log::{
+        Event, LogRole, LogView, Manifest, Membership, Reason, Request, SnapshotId,
+    },
+    log::Commands,
+    sim::{
+        DriverBug, OperatorRun, Outcome, Settings, Watch, World,
+        bare::Bare,
+        hold, hold_with_operator,
+        manual_cluster::Cluster,
+        measure::{Idle, Laboratory},
+        run_groups_with_operator, run_hosted, run_with, run_with_operator,
+        scenario::{Configure, LogWords, REPLICATED_LOG, play_shared},
+    },
+};
+use alloc::{boxed::Box, collections::BTreeSet, rc::Rc, vec, vec::Vec};
+use core::{cell::Cell, ops::Range, time::Duration};
+
+/// An algorithm of the replicated log contract. Most tests need its [`view`](Algorithm::view).
+pub trait LogProtocol: Algorithm<Request = Request, Event = Event> + 'static {}
+
+impl<A: Algorithm<Request = Request, Event = Event> + 'static> LogProtocol for A {}
+
+pub(super) fn view(protocol: &impl Algorithm) -> LogView {
+    protocol.view().expect("this test needs `Algorithm::view`")
+}
+
+/// Starts three nodes, and returns them with their leader and a follower.
+pub(super) fn elect<A: LogProtocol>(options: &A::Options) -> (Cluster<A>, u16, u16) {
+    let mut cluster = Cluster::<A>::default();
+    cluster.randomize_timeouts(1);
+    cluster.bootstrap(3, options);
+    cluster.run(Duration::from_secs(1));
+    let leader = *leaders(&cluster).first().expect("a leader within a second");
+    (cluster, leader, leader % 3 + 1)
+}
+
+fn leaders<A: LogProtocol>(cluster: &Cluster<A>) -> Vec<u16> {
+    let is_leader = |node: &u16| view(&cluster[*node].protocol).role == LogRole::Leader;
+    (1..=3).filter(is_leader).collect()
+}
+
+/// The manifest of an empty snapshot of all committed entries.
+pub(super) fn manifest(protocol: &impl Algorithm) -> Manifest {
+    let LogView { commit, epoch, .. } = view(protocol);
+    Manifest {
+        id: SnapshotId(commit.0.into()),
+        index: commit,
+        epoch,
+        members: Membership::default(),
+        coming: Vec::new(),
+        size: 0,
+    }
+}
+
+/// Asserts that no seed has violated a property, and sums their counts.
+fn sum_of(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
+    let mut sum = Outcome::default();
+    for outcome in outcomes {
+        let Outcome { seed, drawn, .. } = &outcome;
+        assert_eq!(outcome.violation, None, "seed {seed}: {drawn}");
+        sum.add(&outcome);
+    }
+    sum
+}
+
+/// Plays the scenarios of [`REPLICATED_LOG`]. `set` parses their options.
+pub fn the_scenarios_of_the_contract_hold<A: LogProtocol>(set: &Configure<'_, A::Options>) {
+    play_shared::<A, LogWords>(REPLICATED_LOG, set)
+        .unwrap_or_else(|(name, error)| panic!("{name}: {error}\n{}", error.transcript));
+}
+
+/// `adjust` must enable [churn](crate::service::Churn) of voters. All nodes are healed at the end,
+/// so progress is required whichever of them vote by then.
+pub fn members_and_leaders_may_change_under_faults<A: LogProtocol>(
+    seeds: Range<u64>,
+    adjust: fn(&mut A::Options),
+) {
+    sum_of(seeds.map(|seed| run_with::<A>(seed, &Settings::default(), &adjust, None)));
+}
+
+/// `adjust` must make snapshots frequent, and retain no entries for lagging followers.
+pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Options)) {
+    let run = |seed| run_with::<A>(seed, &Settings::default(), &adjust, None);
+    let (kept, received) = sum_of((0..100).map(run)).snapshots;
+    assert!(kept > 1_000 && received > 60, "{kept}, {received}");
+}
+
+/// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
+/// candidates and restarted nodes then get their entries from the disk.
+pub fn logs_may_be_evicted_from_memory_under_faults<A: LogProtocol>(seeds: Range<u64>) {
+    let sum = hold::<A>(seeds, &Settings::default(), &|_| {});
+    let reads = sum.checks["evicted entries are on disk"];
+    assert!(reads > 2_000, "only {reads} reads");
+}
+
+/// An operator changes members, replaces disks, backs up and restores.
+pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
+    let run = |seed| run_with_operator::<A>(seed, &Settings::default(), OperatorRun::default());
+    let actions = hold_with_operator(seeds, run);
+    for (name, count) in actions.counts() {
+        assert!(count >= 5 || name == "quorum_lost", "{name}: {actions:?}");
+    }
+}
+
+/// The same with three groups on each machine.
+pub fn any_history_on_hosts_of_groups_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
+    let count = seeds.end - seeds.start;
+    let settings = Settings::default();
+    let run = |seed| run_groups_with_operator::<A>(seed, &settings, 3, OperatorRun::default());
+    let actions = hold_with_operator(seeds, run);
+    assert!(
+        actions.readmitted > count && actions.restored > 0,
+        "{actions:?}"
+    );
+}
+
+/// The seed also determines the operator's actions.
+pub fn the_same_seed_takes_the_same_steps_with_an_operator<A: LogProtocol>() {
+    let hash = |seed| {
+        let run = OperatorRun::<A>::default();
+        run_with_operator(seed, &Settings::default(), run)
+            .0
+            .trace_hash
+    };
+    let hashes = || [1, 2, 3, 4].map(hash);
+    assert_eq!(hashes(), hashes());
+}
+
+/// The invariants notice a driver that never calls [`Algorithm::set_own_disk`].
+pub fn a_node_that_does_not_know_its_disk_is_found<A: LogProtocol>(seeds: Range<u64>) {
+    let mut violations = seeds.filter_map(|seed| {
+        let run = OperatorRun::<A> {
+            planted: Some(DriverBug::OwnDiskNotSet),
+            ..OperatorRun::default()
+        };
+        let (outcome, _) = run_with_operator(seed, &Settings::default(), run);
+        outcome.violation
+    });
+    let liveness = ["liveness", "members catch up"];
+    assert!(violations.any(|violation| !liveness.contains(&violation.property)));
+}
+
+/// In ten minutes a quiescent group sends at most `messages_max` messages. `is_busy` must accept
+/// the activity of the same group without quiescence.
+pub fn an_idle_group_costs_next_to_nothing<A: LogProtocol>(
+    messages_max: u64,
+    is_busy: fn(&Idle) -> bool,
+) {
+    let settle = Duration::from_secs(60);
+    let laboratory = Laboratory::<A::Options> {
+        settle,
+        ..Laboratory::default()
+    };
+    let idle = |prepare| laboratory.idle::<A>(prepare, 10 * settle);
+    let awake = idle(None).expect("no violation");
+    assert!(is_busy(&awake), "{awake:?}");
+    let quiescent = idle(Some(|node| node.may_rest(10))).expect("no violation");
+    assert!(quiescent.messages <= messages_max, "{quiescent:?}");
+    assert!(quiescent.timers <= 100, "{quiescent:?}");
+    assert_eq!((quiescent.records, quiescent.leader_changes), (0, 0));
+}
+
+/// Hosts report unreachable nodes. `adjust` applies to even seeds, and may shorten the heartbeat
+/// interval so that groups quiesce between client calls.
+pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
+    adjust: fn(&mut A::Options),
+) {
+    // How often leaders have woken, and how often they have quiesced.
+    let counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
+    sum_of((0..400_u64).map(|seed| {
+        let prepare: fn(&mut A) = match seed % 3 {
+            0 => |node| node.may_rest(0),
+            1 => |node| node.may_rest(1),
+            _ => |node| node.may_rest(3),
+        };
+        let (counts, mut quiescent) = (Rc::clone(&counts), BTreeSet::new());
+        let watch: Watch<A> = Box::new(move |world: &World<A>, id: NodeId| {
+            let leader = world.protocol(id).filter(|node| node.leader() == Some(id));
+            match leader.is_some_and(|node| !node.is_awake()) {
+                false if quiescent.remove(&id) => counts[0].update(|count| count + 1),
+                true if quiescent.insert(id) => counts[1].update(|count| count + 1),
+                _ => {}
+            }
+        });
+        let adjust = if seed.is_multiple_of(2) {
+            adjust
+        } else {
+            |_: &mut A::Options| {}
+        };
+        let settings = Settings::default();
+        run_hosted::<A>(seed, &settings, &adjust, prepare, None, Some(watch))
+    }));
+    assert!(counts.iter().all(|count| count.get() > 1_000), "{counts:?}");
+}
+
+/// The token may have been reused by then, and that request would appear to have failed.
+pub fn a_transfer_that_fails_after_it_was_cancelled_is_not_reported<A: LogProtocol>() {
+    const TOKEN: Token = Token(7);
+    let (token, reason) = (Some(TOKEN), Reason::TransferFailed);
+    let rejected = Event::Rejected { token, reason };
+    for (cancels, expected) in [(false, vec![&rejected]), (true, vec![])] {
+        let (mut cluster, leader, target) = elect::<A>(&A::Options::default());
+        cluster.cut(leader, target);
+        let to = Some(NodeId(target));
+        cluster.ask(leader, Request::TransferLeadership { token: TOKEN, to });
+        if cancels {
+            cluster.ask(leader, Request::Cancel { token: TOKEN });
+        }
+        cluster.run(Duration::from_secs(1));
+        assert_eq!(leaders(&cluster), [leader]);
+        let responses = cluster[leader].events.iter().filter(|event| match event {
+            Event::Appended { token, .. } | Event::ReadReady { token, .. } => *token == TOKEN,
+            Event::Rejected { token, .. } => *token == Some(TOKEN),
+            _ => false,
+        });
+        assert_eq!(responses.collect::<Vec<_>>(), expected);
+    }
+}
+
+/// The leader, disks, followers and applications share one allocation per batch.
+///
+/// `group` has three nodes that retain no entries after a snapshot, and node 1 leads once it has
+/// settled. `counters` returns the allocations, reallocations and allocated bytes of the process,
+/// so this must be the only test of its program.
+pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
+    mut group: Bare<A>,
+    heartbeat: A::Timer,
+    counters: fn() -> [usize; 3],
+) {
+    const BATCHES: usize = 512;
+    const PAYLOAD: [u8; 64] = [1; 64];
+    let (leader, nodes) = (NodeId(1), [1, 2, 3].map(NodeId));
+    group.settle(|_, _| None);
+    assert_eq!(group.protocol(leader).leader(), Some(leader));
+    let mut last = view(group.protocol(leader)).last;
+    let mut measure = |size: usize| {
+        let mut batch = Commands::default();
+        (0..size).for_each(|_| batch.push(&PAYLOAD));
+        let batches: Vec<_> = (0..BATCHES).map(|_| batch.clone()).collect();
+        let (token, before) = (None, counters());
+        for commands in batches {
+            group.input(leader, Input::Request(Request::Propose { token, commands }));
+            group.settle(|_, _| None);
+        }
+        let after = counters();
+        // Spread the commit index and compact the logs, as on long-running nodes.
+        last.0 += (BATCHES * size) as u64;
+        for node in nodes {
+            group.input(node, Input::Timer(heartbeat));
+        }
+        group.settle(|_, _| None);
+        for node in nodes {
+            let manifest = Box::new(manifest(group.protocol(node)));
+            assert_eq!(manifest.index, last, "node {node}");
+            group.input(node, Input::Request(Request::SnapshotTaken(manifest)));
+            group.settle(|_, _| None);
+            let durable = group.durable(node);
+            group.input(node, Input::Reclaim(durable));
+        }
+        group.settle(|_, _| None);
+        [0, 1, 2].map(|counter| after[counter] - before[counter])
+    };
+    // Let the reused buffers grow first.
+    measure(1);
+    measure(64);
+    for size in [1, 4, 64, 256] {
+        let [_, [allocations, reallocations, bytes], again] = [size; 3].map(&mut measure);
+        assert_eq!(allocations, BATCHES, "{size}");
+        assert!(reallocations <= BATCHES, "{size}");
+        // A run stores the end offsets of its commands after their bytes.
+        let run_bytes = size * (PAYLOAD.len() + 8) + 80;
+        assert!(bytes <= BATCHES * run_bytes, "{size}");
+        assert_eq!((allocations, bytes), (again[0], again[2]), "{size}");
+    }
+}

@@ -1,0 +1,28 @@
+//! The tests that every algorithm of this contract must pass.
+
+use crate::simulation::enable_churn;
+use multipaxos::{MultiPaxos, Options};
+
+fn retain_no_entries(options: &mut Options) {
+    (options.snapshot_bytes, options.keep_bytes) = (60, 0);
+}
+
+consensus_core::contract_tests! { common for MultiPaxos:
+    seeds_keep_every_guarantee(0..300);
+    the_same_seed_takes_the_same_steps(1_000..1_020);
+    tracing_does_not_change_a_run(0..5);
+}
+
+consensus_core::contract_tests! { replicated_log for MultiPaxos:
+    the_scenarios_of_the_contract_hold(&Options::set);
+    members_and_leaders_may_change_under_faults(0..500, enable_churn);
+    lagging_nodes_catch_up_by_snapshots(retain_no_entries);
+    logs_may_be_evicted_from_memory_under_faults(10_000..10_040);
+    any_history_of_members_and_disks_keeps_every_guarantee(0..200);
+    any_history_on_hosts_of_groups_keeps_every_guarantee(0..12);
+    the_same_seed_takes_the_same_steps_with_an_operator();
+    a_node_that_does_not_know_its_disk_is_found(0..2_000);
+    an_idle_group_costs_next_to_nothing(250, |awake| awake.messages > 100_000);
+    quiescent_groups_keep_every_guarantee_under_faults(|_| {});
+    a_transfer_that_fails_after_it_was_cancelled_is_not_reported();
+}
