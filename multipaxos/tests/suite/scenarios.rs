@@ -8,20 +8,20 @@ fn corpus() -> Corpus<MultiPaxos, LogWords> {
     Corpus::new(env!("CARGO_MANIFEST_DIR"), Options::set)
 }
 
-consensus_core::scenario_tests! { corpus() =>
-    mp01_a_hole_is_filled_with_a_no_op
+consensus_core::scenario_tests! { corpus(), catching multipaxos::PlantedBug =>
+    mp01_a_hole_is_filled_with_a_no_op [HoleFilledWithCommand]
     mp02_an_old_leader_adopts_the_no_op
     mp02_its_client_learns_that_it_is_lost
     mp03_a_promise_carries_every_slot
-    mp05_the_highest_ballot_of_each_slot
-    mp06_a_trimmed_acceptor_says_so
-    mp07_chosen_says_nothing_of_an_older_ballot
+    mp05_the_highest_ballot_of_each_slot [OnePromiseForAll]
+    mp06_a_trimmed_acceptor_says_so [TrimmedSaysNothing]
+    mp07_chosen_says_nothing_of_an_older_ballot [ChosenUnverified]
     mp09_a_deposed_leader_answers_no_read
     mp09_an_answer_may_take_longer_than_a_heartbeat
     mp09_an_older_confirmation_proves_nothing
-    mp10_a_candidate_waits_for_the_leases
+    mp10_a_candidate_waits_for_the_leases [LeaseNotKept]
     mp10_a_lease_and_an_old_reading_of_the_clock
-    mp10_a_lease_is_trusted_for_less_than_it_lasts
+    mp10_a_lease_is_trusted_for_less_than_it_lasts [LeaseWithoutBound]
     mp10_a_restarted_acceptor_keeps_its_word
     mp10_a_stale_leader_ends_no_lease
     mp10_an_heir_need_not_wait
@@ -47,64 +47,13 @@ consensus_core::scenario_tests! { corpus() =>
     mp32_a_busy_leader_stays
     mp_a_group_rests_after_a_node_was_away
     mp_a_group_rests_beside_what_was_never_chosen
-    mp_a_late_acceptance_counts_for_nothing
-    mp_a_new_group_is_asked_first
+    mp_a_late_acceptance_counts_for_nothing [LateAcceptances]
+    mp_a_new_group_is_asked_first [NewGroupNotAsked]
     mp_a_node_is_no_hint_of_its_own
-    mp_a_promise_waits_for_the_disk
+    mp_a_promise_waits_for_the_disk [PromiseBeforeDisk]
     mp_a_read_wakes_the_followers
     mp_a_removed_node_that_did_not_hear
     mp_members_hold_alpha_slots_later
     mp_transfer_to_a_candidate
-    mp_what_is_under_way_keeps_its_group
-}
-
-/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
-#[cfg(feature = "faults")]
-#[test]
-fn every_scenario_catches_its_bug() {
-    use multipaxos::PlantedBug;
-    for (fault, name) in [
-        (
-            PlantedBug::PromiseBeforeDisk,
-            "mp_a_promise_waits_for_the_disk",
-        ),
-        (
-            PlantedBug::OnePromiseForAll,
-            "mp05_the_highest_ballot_of_each_slot",
-        ),
-        (
-            PlantedBug::HoleFilledWithCommand,
-            "mp01_a_hole_is_filled_with_a_no_op",
-        ),
-        (
-            PlantedBug::TrimmedSaysNothing,
-            "mp06_a_trimmed_acceptor_says_so",
-        ),
-        (
-            PlantedBug::ChosenUnverified,
-            "mp07_chosen_says_nothing_of_an_older_ballot",
-        ),
-        (
-            PlantedBug::LateAcceptances,
-            "mp_a_late_acceptance_counts_for_nothing",
-        ),
-        (
-            PlantedBug::ChangeInForceAtOnce,
-            "mp_what_is_under_way_keeps_its_group",
-        ),
-        (
-            PlantedBug::LeaseNotKept,
-            "mp10_a_candidate_waits_for_the_leases",
-        ),
-        (
-            PlantedBug::LeaseWithoutBound,
-            "mp10_a_lease_is_trusted_for_less_than_it_lasts",
-        ),
-        (
-            PlantedBug::NewGroupNotAsked,
-            "mp_a_new_group_is_asked_first",
-        ),
-    ] {
-        corpus().catches(name, &fault, |options| options.fault = Some(fault));
-    }
+    mp_what_is_under_way_keeps_its_group [ChangeInForceAtOnce]
 }

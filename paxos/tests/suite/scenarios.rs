@@ -21,49 +21,17 @@ fn a_scenario_is_drawn_with_its_title() {
     }
 }
 
-consensus_core::scenario_tests! { corpus() =>
-    px01_acceptor_forgets_a_promise
-    px02_acceptor_forgets_an_acceptance
-    px03_proposer_reuses_a_ballot
+consensus_core::scenario_tests! { corpus(), catching paxos::PlantedBug =>
+    px01_acceptor_forgets_a_promise [PromiseBeforeDisk]
+    px02_acceptor_forgets_an_acceptance [AcceptedBeforeDisk]
+    px03_proposer_reuses_a_ballot [BallotReused]
     px05_duplicates_do_not_make_a_quorum
-    px06_the_highest_ballot_wins
-    px07_accept_raises_the_promise
-    px09_learner_mixes_ballots
+    px06_the_highest_ballot_wins [WrongPromiseValue]
+    px07_accept_raises_the_promise [AcceptDoesNotRaisePromise]
+    px09_learner_mixes_ballots [LearnerMixesBallots]
     px10_duelling_proposers
     px11_a_later_proposer_completes
     px13_wiped_acceptor
     px15_ballot_extremes
     px17_same_round_different_nodes
-}
-
-/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
-#[cfg(feature = "faults")]
-#[test]
-fn every_scenario_catches_its_bug() {
-    use paxos::PlantedBug;
-    for (fault, name) in [
-        (
-            PlantedBug::PromiseBeforeDisk,
-            "px01_acceptor_forgets_a_promise",
-        ),
-        (
-            PlantedBug::AcceptedBeforeDisk,
-            "px02_acceptor_forgets_an_acceptance",
-        ),
-        (PlantedBug::BallotReused, "px03_proposer_reuses_a_ballot"),
-        (
-            PlantedBug::WrongPromiseValue,
-            "px06_the_highest_ballot_wins",
-        ),
-        (
-            PlantedBug::AcceptDoesNotRaisePromise,
-            "px07_accept_raises_the_promise",
-        ),
-        (
-            PlantedBug::LearnerMixesBallots,
-            "px09_learner_mixes_ballots",
-        ),
-    ] {
-        corpus().catches(name, &fault, |options| options.fault = Some(fault));
-    }
 }

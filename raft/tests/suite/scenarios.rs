@@ -26,13 +26,13 @@ fn a_command_may_have_accents_and_quotes() {
     play::<Raft, LogWords>(shown).expect("as the transcript has it");
 }
 
-consensus_core::scenario_tests! { corpus() =>
+consensus_core::scenario_tests! { corpus(), catching raft::PlantedBug =>
     hung_disk_ends_leadership
-    rf01_figure_8
+    rf01_figure_8 [CountsOldTerms]
     rf01_figure_8_committed
     rf02_a_vote_survives
-    rf02_a_vote_waits_for_the_disk
-    rf03_term_and_vote_are_one_record
+    rf02_a_vote_waits_for_the_disk [VoteBeforeDisk]
+    rf03_term_and_vote_are_one_record [TermAndVoteApart]
     rf05_a_term_seen_is_no_vote
     rf06_a_stale_vote
     rf07_a_learner_is_asked
@@ -47,10 +47,10 @@ consensus_core::scenario_tests! { corpus() =>
     rf18_two_nodes_with_one_link_each
     rf19_a_lease_counts_from_its_question
     rf20_a_heartbeat_and_a_candidate_at_once
-    rf30_a_late_shorter_append
-    rf31_commit_beyond_what_was_verified
+    rf30_a_late_shorter_append [ShorterAppendTruncates]
+    rf31_commit_beyond_what_was_verified [CommitsUnverified]
     rf33_a_late_refusal
-    rf36_the_own_disk_counts
+    rf36_the_own_disk_counts [OwnAckBeforeSync]
     rf37_a_late_completion
     rf38_a_sync_error
     rf39_a_follower_loses_what_it_did_not_sync
@@ -58,18 +58,18 @@ consensus_core::scenario_tests! { corpus() =>
     rf42_an_entry_larger_than_the_limit
     rf44_a_node_that_was_away_during_an_election
     rf45_the_outcome_is_unknown
-    rf50_a_read_before_the_terms_first_commit
+    rf50_a_read_before_the_terms_first_commit [ReadBeforeOwnCommit]
     rf51_an_older_round
     rf53_a_lease_after_timeout_now
-    rf54_a_deposed_leader_helps_nobody
+    rf54_a_deposed_leader_helps_nobody [AnswersUnconfirmed]
     rf54_a_read_at_a_follower
     rf54_a_read_at_a_learner
-    rf54_an_answer_to_an_earlier_run
+    rf54_an_answer_to_an_earlier_run [AnswersAcrossRuns]
     rf55_reads_at_a_follower_that_is_not_heard
-    rf60_one_server_at_a_time
-    rf61_a_second_change
+    rf60_one_server_at_a_time [ChangeWhilePending]
+    rf61_a_second_change [ChangeWhilePending]
     rf62_joint_until_both_agree
-    rf63_a_removal_counts_before_a_disk_has_it
+    rf63_a_removal_counts_before_a_disk_has_it [OwnAckBeforeSync]
     rf63_members_count_when_appended
     rf64_a_truncated_configuration
     rf65_a_snapshot_over_a_stale_configuration
@@ -98,8 +98,8 @@ consensus_core::scenario_tests! { corpus() =>
     rf91_timeout_now_out_of_place
     rf92_transfer_to_a_pre_candidate
     rf93_right_after_a_quorum_check
-    rf95_a_term_led_twice
-    rf96_commit_overtakes_a_snapshot
+    rf95_a_term_led_twice [LeadsBeforeDisk]
+    rf96_commit_overtakes_a_snapshot [CommitOvertakesSnapshot]
     rf97_a_long_log_keeps_nothing_for_a_silent_node
     rf98_a_crash_before_a_snapshot_is_noted
     rf99_a_snapshot_on_its_way_goes_on
@@ -116,53 +116,4 @@ consensus_core::scenario_tests! { corpus() =>
     rf109_a_group_rests_while_a_voter_is_away
     rf109_a_second_voter_is_lost_at_rest
     slow_disk_keeps_leadership
-}
-
-/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
-#[cfg(feature = "faults")]
-#[test]
-fn every_scenario_catches_its_bug() {
-    use raft::PlantedBug;
-    for (fault, name) in [
-        (PlantedBug::VoteBeforeDisk, "rf02_a_vote_waits_for_the_disk"),
-        (
-            PlantedBug::TermAndVoteApart,
-            "rf03_term_and_vote_are_one_record",
-        ),
-        (PlantedBug::OwnAckBeforeSync, "rf36_the_own_disk_counts"),
-        (
-            PlantedBug::OwnAckBeforeSync,
-            "rf63_a_removal_counts_before_a_disk_has_it",
-        ),
-        (PlantedBug::CountsOldTerms, "rf01_figure_8"),
-        (
-            PlantedBug::ShorterAppendTruncates,
-            "rf30_a_late_shorter_append",
-        ),
-        (
-            PlantedBug::CommitsUnverified,
-            "rf31_commit_beyond_what_was_verified",
-        ),
-        (PlantedBug::ChangeWhilePending, "rf60_one_server_at_a_time"),
-        (PlantedBug::ChangeWhilePending, "rf61_a_second_change"),
-        (
-            PlantedBug::ReadBeforeOwnCommit,
-            "rf50_a_read_before_the_terms_first_commit",
-        ),
-        (PlantedBug::LeadsBeforeDisk, "rf95_a_term_led_twice"),
-        (
-            PlantedBug::AnswersUnconfirmed,
-            "rf54_a_deposed_leader_helps_nobody",
-        ),
-        (
-            PlantedBug::AnswersAcrossRuns,
-            "rf54_an_answer_to_an_earlier_run",
-        ),
-        (
-            PlantedBug::CommitOvertakesSnapshot,
-            "rf96_commit_overtakes_a_snapshot",
-        ),
-    ] {
-        corpus().catches(name, &fault, |options| options.fault = Some(fault));
-    }
 }

@@ -8,7 +8,7 @@ fn corpus() -> Corpus<ThreePhase, CommitWords> {
     Corpus::new(env!("CARGO_MANIFEST_DIR"), Options::set)
 }
 
-consensus_core::scenario_tests! { corpus() =>
+consensus_core::scenario_tests! { corpus(), catching threephase::PlantedBug =>
     th01_coordinator_dies_before_any_pre_commit
     th02_coordinator_dies_after_all_pre_commits
     th03_coordinator_dies_between_pre_commits
@@ -18,16 +18,16 @@ consensus_core::scenario_tests! { corpus() =>
     th05_slow_coordinator_is_refused_by_a_quorum
     th06_pre_commit_after_the_abort
     th07_commit_without_pre_commit
-    th09_recovered_site_asks
+    th09_recovered_site_asks [RecoveredDecides]
     th10_recovered_coordinator_asks
     th11_total_failure
     th13_two_elected_divide_classic
     th13_two_elected_do_not_divide_a_quorum
-    th14_newest_attempt_ends_a_cascade
-    th16_stale_reports
-    pre_commit_before_its_acknowledgement
-    silence_is_no_consent
-    voted_before_the_vote
+    th14_newest_attempt_ends_a_cascade [IgnoresAttempts]
+    th16_stale_reports [ReportsBeforeElected]
+    pre_commit_before_its_acknowledgement [UnloggedPreCommit]
+    silence_is_no_consent [SilenceIsConsent]
+    voted_before_the_vote [VoteBeforeDisk]
 }
 
 /// A majority of two participants is both, so neither ends a transaction without the other.
@@ -47,27 +47,4 @@ fn one_of_two_participants_is_no_majority() {
         until converged
         expect outcome T abort";
     play_with::<ThreePhase, CommitWords>(text, &Options::set).expect("b waits for a");
-}
-
-/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
-#[cfg(feature = "faults")]
-#[test]
-fn every_scenario_catches_its_bug() {
-    use threephase::PlantedBug;
-    for (fault, name) in [
-        (PlantedBug::VoteBeforeDisk, "voted_before_the_vote"),
-        (
-            PlantedBug::UnloggedPreCommit,
-            "pre_commit_before_its_acknowledgement",
-        ),
-        (PlantedBug::SilenceIsConsent, "silence_is_no_consent"),
-        (PlantedBug::RecoveredDecides, "th09_recovered_site_asks"),
-        (PlantedBug::ReportsBeforeElected, "th16_stale_reports"),
-        (
-            PlantedBug::IgnoresAttempts,
-            "th14_newest_attempt_ends_a_cascade",
-        ),
-    ] {
-        corpus().catches(name, &fault, |options| options.fault = Some(fault));
-    }
 }

@@ -120,43 +120,43 @@ fn a_commit_that_a_restart_does_not_redeliver_is_lost() {
     check::<CommitWords>();
 }
 
-consensus_core::scenario_tests! { corpus() =>
+consensus_core::scenario_tests! { corpus(), catching twophase::PlantedBug =>
     tp01_collecting_is_not_on_disk
     tp01_nothing_is_logged
     tp02_one_was_asked
-    tp03_all_have_voted_nothing_is_decided
+    tp03_all_have_voted_nothing_is_decided [CommitBeforeDisk]
     tp04_decided_before_anybody_was_told
     tp05_one_was_told
     tp06_the_end_is_lost
-    tp07_prepared_is_not_on_disk
+    tp07_prepared_is_not_on_disk [VoteBeforeDisk]
     tp08_prepared_before_the_vote
     tp09_locks_before_serving
     tp10_commit_before_its_record
     tp11_committed_and_not_acknowledged
     tp12_acknowledged_and_forgotten
-    tp13_in_doubt_is_blocked
+    tp13_in_doubt_is_blocked [InDoubtTimesOut]
     tp14_a_peer_has_aborted
     tp14_a_peer_has_not_voted
     tp14_a_peer_knows
     tp14_everybody_is_in_doubt
-    tp15_late_prepare
+    tp15_late_prepare [LatePrepare]
     tp15_late_prepare_presumed_abort
     tp15_late_prepare_presumed_nothing
     tp17_late_no
     tp17_late_votes
     tp18_the_last_vote_comes_first
     tp18_the_time_out_comes_first
-    tp19_commit_is_not_forgotten_early
+    tp19_commit_is_not_forgotten_early [ForgetsEarly]
     tp21_torn_decision
-    tp22_ids_are_not_used_twice
+    tp22_ids_are_not_used_twice [IdReused]
     tp23_two_coordinators
     tp25_a_commit_cannot_be_written
     tp26_an_abort_again
     tp26_second_phase_again
-    tp27_what_a_client_is_told
+    tp27_what_a_client_is_told [WrongEarly, PresumesForClients]
     tp29_opposite_orders
     tp30_a_full_coordinator_refuses
-    tp31_amnesiac_voter
+    tp31_amnesiac_voter [AmnesiacVoter]
     tp31_committed_and_forgotten
     a_restarted_participant_is_asked_anew
     by_hand_and_wrong
@@ -165,30 +165,4 @@ consensus_core::scenario_tests! { corpus() =>
     one_phase_after_a_restart
     presumed_commit_is_told_once
     slow_work_commits
-}
-
-/// Each scenario fails when its bug is planted, which shows that it tests the right thing.
-#[cfg(feature = "faults")]
-#[test]
-fn every_scenario_catches_its_bug() {
-    use twophase::PlantedBug;
-    for (fault, name) in [
-        (
-            PlantedBug::CommitBeforeDisk,
-            "tp03_all_have_voted_nothing_is_decided",
-        ),
-        (PlantedBug::VoteBeforeDisk, "tp07_prepared_is_not_on_disk"),
-        (PlantedBug::InDoubtTimesOut, "tp13_in_doubt_is_blocked"),
-        (PlantedBug::LatePrepare, "tp15_late_prepare"),
-        (
-            PlantedBug::ForgetsEarly,
-            "tp19_commit_is_not_forgotten_early",
-        ),
-        (PlantedBug::IdReused, "tp22_ids_are_not_used_twice"),
-        (PlantedBug::WrongEarly, "tp27_what_a_client_is_told"),
-        (PlantedBug::PresumesForClients, "tp27_what_a_client_is_told"),
-        (PlantedBug::AmnesiacVoter, "tp31_amnesiac_voter"),
-    ] {
-        corpus().catches(name, &fault, |options| options.fault = Some(fault));
-    }
 }

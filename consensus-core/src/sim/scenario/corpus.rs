@@ -92,8 +92,21 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
 }
 
 /// Defines one test per scenario of a [`Corpus`], named after its file.
+///
+/// With the calling crate's feature `faults`, `name[Bug]` also checks that the scenario fails when
+/// `Bug`, a variant of the type after `catching`, is planted in the option `fault`.
 #[macro_export]
 macro_rules! scenario_tests {
+    ($corpus:expr, catching $bugs:ty => $($name:ident $([$($bug:ident),+])?)*) => {
+        $(#[test]
+        fn $name() {
+            $corpus.check(stringify!($name));
+            $(#[cfg(feature = "faults")]
+            for bug in [$(<$bugs>::$bug),+] {
+                $corpus.catches(stringify!($name), &bug, |options| options.fault = Some(bug));
+            })?
+        })*
+    };
     ($corpus:expr => $($name:ident)*) => {
         $(#[test]
         fn $name() {
