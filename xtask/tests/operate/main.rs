@@ -18,13 +18,14 @@ mod lost_disks;
 mod members;
 mod misconfigured;
 mod monitor;
+mod node_files;
 mod old_copy;
 mod options;
 mod other_application;
-#[path = "../support/program.rs"]
 mod program;
 mod readmitted;
 mod recover;
+mod reload;
 mod service;
 mod settings;
 mod shards;

@@ -1,12 +1,9 @@
 //! Certificates of running nodes are renewed: real processes, real files, SIGHUP.
 
-#[path = "support/program.rs"]
-mod program;
-
+use crate::program;
 use bytes::Bytes;
 use consensus_core::{ClientId, ClusterId, NodeId, Sequence, kv};
 use net_quic::{CallError, Client, ClusterCa, Identity, Limits, Role, processes::free_addresses};
-use program::program;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeMap,

@@ -1,11 +1,7 @@
 //! A node's files as an operator handles them: configuration, data directory, certificates.
-#![allow(clippy::unwrap_used)]
 
-#[path = "support/program.rs"]
-mod program;
-
+use crate::program;
 use net_quic::processes::free_addresses;
-use program::program;
 use std::{
     fs,
     net::{TcpListener, UdpSocket},
