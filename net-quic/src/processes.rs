@@ -6,14 +6,15 @@
 //! the test.
 
 use consensus_core::{NodeId, sorted::SortedMap};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     fs,
     io::{BufRead, BufReader, Lines},
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
-    ops::Range,
+    ops::{Deref, DerefMut, Range},
     path::{Path, PathBuf},
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio},
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -132,13 +133,59 @@ fn built(test: &Path, name: &str) -> Option<PathBuf> {
     Some(tests.parent()?.join("examples").join(name))
 }
 
+/// A child process that is killed with SIGKILL on drop, so that it cannot outlive a failed test.
+#[derive(Debug)]
+pub struct Process(Child);
+
+impl Process {
+    /// Starts `command`. Panics if that fails.
+    pub fn spawn(command: &mut Command) -> Self {
+        let child = command.spawn();
+        Self(child.unwrap_or_else(|error| panic!("cannot run {command:?}: {error}")))
+    }
+
+    /// Whether the process has not exited yet.
+    pub fn is_running(&mut self) -> bool {
+        self.0.try_wait().expect("it is a child").is_none()
+    }
+
+    /// Sends SIGTERM, as a service manager does, and waits for the exit.
+    pub fn terminate(mut self) -> ExitStatus {
+        // The ID of a process that has been reaped may belong to another one.
+        if self.is_running() {
+            kill_process(Pid::from_child(&self.0), Signal::TERM).expect("it is a child");
+        }
+        self.0.wait().expect("it is a child")
+    }
+}
+
+impl Deref for Process {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.0
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.0
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
 /// The processes of one example, with their own directory. Dropping this kills them and removes it.
 #[derive(Debug)]
 pub struct Processes {
     example: PathBuf,
     dir: PathBuf,
     addresses: String,
-    running: Mutex<SortedMap<NodeId, Child>>,
+    running: Mutex<SortedMap<NodeId, Process>>,
     /// The parent of `dir`, unless the caller chose it.
     temp: Option<TempDir>,
 }
@@ -177,7 +224,7 @@ impl Processes {
     }
 
     /// Ignores poisoning, because a panic has already failed the test.
-    fn running(&self) -> MutexGuard<'_, SortedMap<NodeId, Child>> {
+    fn running(&self) -> MutexGuard<'_, SortedMap<NodeId, Process>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -203,7 +250,7 @@ impl Processes {
     /// # Panics
     /// If that fails, or the node is already running.
     pub fn run_as(&self, node: NodeId, mut command: Command) {
-        let child = command.spawn().expect("the example can be run");
+        let child = Process::spawn(&mut command);
         let before = self.running().insert(node, child);
         assert!(before.is_none(), "node {node} runs twice");
     }
@@ -215,19 +262,14 @@ impl Processes {
     pub fn has_ended(&self, node: NodeId) -> bool {
         let mut running = self.running();
         let child = running.get_mut(&node);
-        child.is_none_or(|child| child.try_wait().expect("it is ours").is_some())
+        child.is_none_or(|child| !child.is_running())
     }
 
     /// Kills a node with SIGKILL, so it neither shuts down nor syncs. Does nothing if it is not
     /// running.
-    ///
-    /// # Panics
-    /// If the signal cannot be sent.
     pub fn kill(&self, node: NodeId) {
         let child = self.running().remove(&node);
-        if let Some(child) = child {
-            end(child);
-        }
+        drop(child);
     }
 
     /// Runs a client, and returns its standard output.
@@ -255,7 +297,7 @@ impl Processes {
     pub fn listen(&self, words: &[&str]) -> Listening {
         let mut command = self.command(words);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("it runs");
+        let mut child = Process::spawn(&mut command);
         let output = child.stdout.take().expect("it is piped");
         Listening {
             input: child.stdin.take(),
@@ -267,21 +309,15 @@ impl Processes {
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        let running = std::mem::take(&mut *self.running());
-        running.into_values().for_each(end);
+        *self.running() = SortedMap::new();
         let _ = fs::remove_dir_all(&self.dir);
     }
-}
-
-fn end(mut child: Child) {
-    child.kill().expect("it is ours");
-    child.wait().expect("it is ours");
 }
 
 /// A long-running client process, which is killed on drop.
 #[derive(Debug)]
 pub struct Listening {
-    child: Option<Child>,
+    child: Option<Process>,
     input: Option<ChildStdin>,
     lines: Lines<BufReader<ChildStdout>>,
 }
@@ -307,13 +343,8 @@ impl Listening {
     }
 
     /// Kills the client with SIGKILL.
-    ///
-    /// # Panics
-    /// If the signal cannot be sent.
     pub fn kill(&mut self) {
-        if let Some(child) = self.child.take() {
-            end(child);
-        }
+        self.child = None;
     }
 
     /// Closes the client's standard input and waits for it to exit. Returns whether it succeeded.
@@ -324,12 +355,6 @@ impl Listening {
         drop(self.input.take());
         let mut child = self.child.take().expect("it runs");
         child.wait().expect("it is ours").success()
-    }
-}
-
-impl Drop for Listening {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

@@ -1,8 +1,10 @@
 //! Runs a whole cluster inside a test process. Requires the feature `processes`.
 
 mod dir;
+mod poll;
 
 pub use dir::TestDir;
+pub use poll::{block_retrying, block_until, retry, until, until_quiet};
 
 use crate::{
     ClusterDir,

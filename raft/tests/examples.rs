@@ -16,7 +16,10 @@ mod http_store;
 mod job_queue;
 
 use consensus_core::NodeId;
-use net_quic::processes::{Listening, Processes, example, free_addresses};
+use net_quic::{
+    processes::{Listening, Processes, example, free_addresses},
+    testing::{block_retrying, block_until},
+};
 use std::{
     fs,
     io::{Read as _, Write as _, pipe},
@@ -270,17 +273,8 @@ fn get(at: SocketAddr, target: &str) -> String {
 }
 
 fn until_response(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = request(at, method, body) {
-            return answer;
-        }
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "no server listens at {at}"
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let attempt = || request(at, method, body).ok_or("no server listens");
+    block_retrying(Duration::from_secs(60), attempt)
 }
 
 #[test]
@@ -356,11 +350,7 @@ fn a_store_that_is_told_to_stop_completes_open_requests_first() {
     let mut kill = Command::new("kill");
     kill.args(["-TERM", &node.process().to_string()]);
     assert!(kill.status().unwrap().success());
-    let began = Instant::now();
-    while TcpStream::connect(at).is_ok() {
-        assert!(began.elapsed() < Duration::from_secs(60), "it continues");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    block_until("the port is closed", || TcpStream::connect(at).is_err());
     open.write_all(b"hello").unwrap();
     let mut response = String::new();
     open.read_to_string(&mut response).unwrap();
@@ -370,14 +360,10 @@ fn a_store_that_is_told_to_stop_completes_open_requests_first() {
 
 /// Repeats a client command until its output is accepted.
 fn ask_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -> String {
-    let began = Instant::now();
-    loop {
-        match store.ask(words) {
-            Ok(output) if accept(&output) => return output,
-            other => assert!(began.elapsed() < Duration::from_secs(120), "{other:?}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    block_retrying(Duration::from_secs(120), || match store.ask(words) {
+        Ok(output) if accept(&output) => Ok(output),
+        other => Err(other),
+    })
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! The commands as scripts use them: exit statuses, errors of one line, results alone on standard output.
 
+use net_quic::testing::block_until;
 use rustix::process::Pid;
 use std::{
     fs,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
-    time::{Duration, Instant},
 };
 use tempfile::TempDir;
 
@@ -92,16 +92,6 @@ fn nodes_of(parent: u32) -> Vec<String> {
     });
     let directory = format!("-{parent}-0/node-");
     lines.filter(|line| line.contains(&directory)).collect()
-}
-
-/// Waits until a condition holds.
-fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < until, "{what}");
-        // Yield the CPU to the awaited process.
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }
 
 #[test]
@@ -414,10 +404,10 @@ fn a_killed_command_leaves_no_process_behind() {
         .spawn()
         .expect("it can be run");
     let pid = running.id();
-    eventually("three nodes start", || nodes_of(pid).len() == 3);
+    block_until("three nodes start", || nodes_of(pid).len() == 3);
     running.kill().expect("it runs");
     running.wait().expect("it exits");
-    eventually("they end", || nodes_of(pid).is_empty());
+    block_until("they end", || nodes_of(pid).is_empty());
     let left = directory
         .path()
         .join("cluster")
@@ -448,7 +438,7 @@ fn a_cluster_continues_when_its_program_is_replaced() {
         let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
         name.is_ok_and(|name| name == "measured\n")
     };
-    eventually("a node has the program's name", || {
+    block_until("a node has the program's name", || {
         let nodes = faults::processes(&node);
         nodes.into_iter().any(|(pid, _)| is_called(pid))
     });

@@ -2,14 +2,15 @@
 //! either program.
 #![allow(clippy::unwrap_used)]
 
-use net_quic::processes::free_addresses;
-use rustix::process::{Pid, Signal, kill_process};
+use net_quic::{
+    processes::{Process, free_addresses},
+    testing::block_retrying,
+};
 use std::{
     fs,
     path::Path,
-    process::{Child, Command, Output},
-    thread,
-    time::{Duration, Instant},
+    process::{Command, Output},
+    time::Duration,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,15 +27,10 @@ fn run(dir: &Path, line: &str) -> Output {
 
 /// Repeats a command until it succeeds, because an election can interrupt it. Returns its output.
 fn eventually(dir: &Path, line: &str) -> String {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let output = run(dir, line);
-        if output.status.success() {
-            return String::from_utf8(output.stdout).unwrap();
-        }
-        assert!(Instant::now() < deadline, "{line}: {output:?}");
-        thread::sleep(Duration::from_millis(100));
-    }
+    block_retrying(TIMEOUT, || match run(dir, line) {
+        output if output.status.success() => Ok(String::from_utf8(output.stdout).unwrap()),
+        output => Err((line, output)),
+    })
 }
 
 /// Runs `init` or its alias for `nodes` nodes, and returns its output.
@@ -46,15 +42,6 @@ fn init(dir: &Path, words: &str, nodes: usize) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn the_printed_commands_start_a_cluster_that_survives_a_killed_node() {
     let dir = tempfile::tempdir().unwrap();
@@ -62,7 +49,7 @@ fn the_printed_commands_start_a_cluster_that_survives_a_killed_node() {
     let printed = init(dir, "init cluster", 3);
     let lines = printed.lines();
     let lines = lines.filter_map(|line| line.strip_prefix("  consensus-node "));
-    let start = |line| Node(command(dir, line).spawn().unwrap());
+    let start = |line| Process::spawn(&mut command(dir, line));
     let mut nodes: Vec<_> = lines.map(start).collect();
     assert_eq!(nodes.len(), 3, "{printed}");
 
@@ -71,8 +58,7 @@ fn the_printed_commands_start_a_cluster_that_survives_a_killed_node() {
     let value = eventually(dir, "kv greeting --config cluster/node-1.toml");
     assert_eq!(value, "hello\n");
 
-    kill_process(Pid::from_child(&nodes[0].0), Signal::TERM).unwrap();
-    assert_eq!(nodes[0].0.wait().unwrap().code(), Some(0));
+    assert_eq!(nodes.remove(0).terminate().code(), Some(0));
     let log = eventually(dir, "wal cluster/data-2");
     assert!(log.contains("every record verifies"), "{log}");
 }

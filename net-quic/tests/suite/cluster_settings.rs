@@ -10,7 +10,7 @@ use multipaxos::MultiPaxos;
 use net_quic::{
     Counter, Role,
     node::{self, LogProtocol, ReplicaNode, ReplicaSettings},
-    testing::TestDir,
+    testing::{TestDir, retry},
 };
 use raft::Raft;
 use std::{collections::BTreeMap, time::Duration};
@@ -60,21 +60,13 @@ impl<A: LogProtocol> Nodes<A> {
     /// Waits until a field of a node's status contains `wanted`.
     async fn until_reported(&self, id: u16, field: &str, wanted: &str) {
         let operator = self.cluster.operator().unwrap();
-        let reported = async {
-            loop {
-                let text = operator.inspect(NodeId(id), PATIENCE).await.unwrap();
-                let status: serde_json::Value = serde_json::from_str(&text).unwrap();
-                if status[field].to_string().contains(wanted) {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+        let inspect = async || {
+            let text = operator.inspect(NodeId(id), PATIENCE).await.unwrap();
+            let status: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let value = status[field].to_string();
+            value.contains(wanted).then_some(()).ok_or((field, value))
         };
-        let reported = tokio::time::timeout(PATIENCE, reported).await;
-        assert!(
-            reported.is_ok(),
-            "node {id} never reports {wanted} in {field}"
-        );
+        retry(PATIENCE, inspect).await;
     }
 }
 

@@ -10,6 +10,7 @@ use consensus_core::{
         external::{ExternalService, NoResource, Resource},
     },
 };
+pub(super) use net_quic::testing::until;
 use net_quic::{
     CallError, Client, TransactionError,
     node::{self, RunningNode},
@@ -22,7 +23,7 @@ use std::{
     task::Waker,
     time::Duration,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use twophase::TwoPhase;
 
 /// Longer than any wait on the busiest machine: a test that reaches it has failed.
@@ -199,16 +200,6 @@ impl Nodes {
         let running = &self.running[&node];
         until(what, || is_so(&running.counts())).await;
     }
-}
-
-pub(super) async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let waits = async {
-        while !is_so() {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let waited = timeout(TIMEOUT, waits).await;
-    assert!(waited.is_ok(), "never: {what}");
 }
 
 fn work(name: &'static str) -> [(NodeId, &'static str); 2] {

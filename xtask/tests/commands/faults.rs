@@ -1,7 +1,7 @@
 //! Overlapping faults: several on one node, restarts during a fault, and a command that exits
 //! during a fault.
 
-use super::{TestDir, eventually, text, xtask};
+use super::{TestDir, block_until, text, xtask};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -126,7 +126,7 @@ fn an_unexpected_node_exit_aborts_the_run() {
         .expect("it can be run");
     let node = |number| processes(&format!("-{}-0/node-{number}.toml", running.id()));
     let is_stopped = || node(2).iter().any(|(_, state)| state == "T");
-    eventually("the first fault begins", is_stopped);
+    block_until("the first fault begins", is_stopped);
     let (pid, _) = node(3)[0];
     kill_process(pid, Signal::KILL).expect("it runs");
     let output = running.wait_with_output().expect("it exits");
@@ -149,7 +149,7 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
         .spawn();
     let running = std::cell::RefCell::new(running.expect("it can be run"));
     let status = || running.borrow_mut().try_wait().expect("it is ours");
-    eventually("the command exits", || status().is_some());
+    block_until("the command exits", || status().is_some());
     let said = fs::read_to_string(said).expect("it is text");
     assert_eq!(status().and_then(|status| status.code()), Some(0), "{said}");
     let report = fs::read(directory.path().join("report.json")).expect("it was written");
@@ -181,12 +181,12 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
     let running = running.expect("it can be run");
     let far = far.to_str().expect("the path is text");
     let is_stopped = || processes(far).iter().any(|(_, state)| state == "T");
-    eventually("node 2 is stopped", is_stopped);
+    block_until("node 2 is stopped", is_stopped);
     let pid = Pid::from_child(&running);
     kill_process(pid, Signal::INT).expect("it runs");
     let running = std::cell::RefCell::new(running);
     let status = || running.borrow_mut().try_wait().expect("it is ours");
-    eventually("the command exits", || status().is_some());
+    block_until("the command exits", || status().is_some());
     assert_eq!(status().and_then(|status| status.code()), Some(130));
     let left = processes(far);
     for (pid, _) in &left {

@@ -365,7 +365,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         .spawn()
         .expect("it can be run");
     let nodes = format!("target/cluster/raft-{}-0", running.id());
-    super::eventually("nodes start", || directory.path().join(&nodes).exists());
+    super::block_until("nodes start", || directory.path().join(&nodes).exists());
     fs::write(&commit, "later").expect("the test directory is writable");
     assert!(running.wait().expect("it exits").success());
     let recorded = environment("new");
@@ -415,7 +415,7 @@ fn an_early_interruption_leaves_no_directory() {
         .expect("it can be run");
     let cluster = directory.path().join("cluster");
     let cluster = cluster.join(format!("raft-{}-0", running.id()));
-    super::eventually("its directory is there", || cluster.exists());
+    super::block_until("its directory is there", || cluster.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
     let status = running.wait().expect("it exits");
     assert_eq!(status.code(), Some(130), "{status}");
@@ -441,7 +441,7 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("it can be run");
-    super::eventually("a run has ended", || unfinished.exists());
+    super::block_until("a run has ended", || unfinished.exists());
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
     let output = running.wait_with_output().expect("it exits");
     let stderr = text(&output.stderr);
@@ -559,7 +559,7 @@ fn many_nodes_start_on_one_host_and_go_after_an_interruption() {
             .filter(|file| file.path().extension().is_some_and(|e| e == "pid"));
         pids.count() == 7
     };
-    super::eventually("seven nodes start", started);
+    super::block_until("seven nodes start", started);
     kill_process(Pid::from_child(&running), Signal::INT).expect("it runs");
     assert_eq!(running.wait().expect("it exits").code(), Some(130));
     let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();

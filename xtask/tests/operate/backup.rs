@@ -6,6 +6,7 @@ use consensus_core::{ClientId, contract::register::Version, kv};
 use net_quic::{
     backup::Backup,
     recovery::{self, RecoveryError, RecoveryOptions, Source},
+    testing::block_until,
 };
 use raft::Raft;
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,8 +15,6 @@ use std::{
     os::unix::fs::symlink,
     process::{Child, Command, Stdio},
     sync::atomic::Ordering::SeqCst,
-    thread,
-    time::{Duration, Instant},
 };
 
 const CUSTOMER: ClientId = ClientId(77);
@@ -142,12 +141,10 @@ fn slow_backup(directory: &TestDir, setting: &str) -> Child {
         .current_dir(&directory.0)
         .spawn()
         .unwrap();
-    let until = Instant::now() + PATIENCE;
     let part = directory.0.join("state.backup.part");
-    while !fs::metadata(&part).is_ok_and(|part| part.len() > 0) {
-        assert!(Instant::now() < until, "nothing arrives");
-        thread::sleep(Duration::from_millis(5));
-    }
+    block_until("the backup has begun", || {
+        fs::metadata(&part).is_ok_and(|part| part.len() > 0)
+    });
     backup
 }
 
@@ -225,11 +222,9 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
         .spawn()
         .unwrap();
     let copied = || fs::metadata(directory.0.join("state.backup.part")).map(|part| part.len());
-    let until = Instant::now() + PATIENCE;
-    while !copied().is_ok_and(|bytes| bytes > 0) && !directory.0.join("state.backup").exists() {
-        assert!(Instant::now() < until, "nothing arrives");
-        thread::sleep(Duration::from_millis(5));
-    }
+    block_until("the backup has begun", || {
+        copied().is_ok_and(|bytes| bytes > 0) || directory.0.join("state.backup").exists()
+    });
     let has_snapshot = |node: &u16| {
         let snapshots = fs::read_dir(cluster.dir.join(format!("data-{node}/snapshots")));
         snapshots.is_ok_and(|mut files| files.next().is_some())

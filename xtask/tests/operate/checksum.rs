@@ -1,11 +1,8 @@
 //! Checksums of real node processes, on an operator's command and at intervals.
 
 use super::cluster::{Cluster, Load, PATIENCE, TestDir, inspect};
-use std::time::Duration;
-use tokio::{
-    task::block_in_place,
-    time::{sleep, timeout},
-};
+use net_quic::testing::retry;
+use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_agree_under_load_on_request_and_at_intervals() {
@@ -21,14 +18,9 @@ async fn replicas_agree_under_load_on_request_and_at_intervals() {
     cluster.configure(&[("checksum_interval", "\"50ms\"")]);
     cluster.hang_up();
     let operator = cluster.client("operator");
-    let repeats = async {
-        loop {
-            let status = inspect(&operator, 1).await.unwrap_or_default();
-            if status["checksums"]["recent"][2].is_object() {
-                break;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
+    let has_repeated = async || match inspect(&operator, 1).await {
+        Some(status) if status["checksums"]["recent"][2].is_object() => Ok(()),
+        status => Err(status),
     };
-    timeout(PATIENCE, repeats).await.unwrap();
+    retry(PATIENCE, has_repeated).await;
 }

@@ -3,19 +3,22 @@
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, kv, service::Answer};
 pub(crate) use net_quic::processes::free_addresses as places;
-use net_quic::{Client, Identity, Limits};
+use net_quic::{
+    Client, Identity, Limits,
+    processes::Process,
+    testing::{block_retrying, retry, until},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeMap,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Output, Stdio},
+    process::{Command, ExitStatus, Output, Stdio},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
-    thread,
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
@@ -45,11 +48,17 @@ impl TestDir {
         Self(directory.path().to_owned(), directory)
     }
 
+    /// A command that runs in the directory.
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(crate::program());
+        command.args(words).current_dir(&self.0);
+        command.env_remove("RUST_LOG");
+        command
+    }
+
     /// Runs a command in the directory.
     pub(crate) fn run(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(crate::program());
-        let command = command.args(words).current_dir(&self.0);
-        command.env_remove("RUST_LOG").output().unwrap()
+        self.command(words).output().unwrap()
     }
 
     /// The number of its entries whose names start with `beginning`.
@@ -63,9 +72,7 @@ impl TestDir {
     pub(crate) fn ended_unread(&self, words: &[&str]) -> Option<i32> {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = Command::new(crate::program());
-        let command = command.args(words).current_dir(&self.0).stdout(writer);
-        command.env_remove("RUST_LOG").status().unwrap().code()
+        self.command(words).stdout(writer).status().unwrap().code()
     }
 
     /// The output of a command that must exit with `status`: standard output for zero, otherwise
@@ -95,17 +102,25 @@ pub(crate) fn listed(places: &[SocketAddr]) -> String {
     places.join(",")
 }
 
+/// A minimal configuration of a Raft node whose certificates are in `certs`.
+pub(crate) fn node_config(node: u16, addresses: &[SocketAddr]) -> String {
+    let listen = addresses[usize::from(node) - 1];
+    let mut text = format!(
+        "algorithm = \"raft\"\nnode = {node}\nlisten = \"{listen}\"\ndata = \"data-{node}\"\n\
+         [identity]\ncertificate = \"certs/node-{node}.pem\"\nkey = \"certs/node-{node}.key\"\n\
+         authority = \"certs/ca.pem\"\n"
+    );
+    for (peer, address) in (1..).zip(addresses) {
+        text += &format!("[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
+    }
+    text
+}
+
 /// Running node processes.
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
     pub(crate) places: Vec<SocketAddr>,
-    children: BTreeMap<u16, Child>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.kill();
-    }
+    children: BTreeMap<u16, Process>,
 }
 
 impl Cluster {
@@ -179,15 +194,14 @@ impl Cluster {
 
     /// Waits until a node has logged this text. Returns its whole log.
     pub(crate) fn until_logged(&self, node: u16, text: &str) -> String {
-        let (file, until) = (self.log(node), Instant::now() + PATIENCE);
-        loop {
-            let log = fs::read_to_string(&file).unwrap();
+        block_retrying(PATIENCE, || {
+            let log = fs::read_to_string(self.log(node)).unwrap();
             if log.contains(text) {
-                return log;
+                Ok(log)
+            } else {
+                Err(log)
             }
-            assert!(Instant::now() < until, "{log}");
-            thread::sleep(Duration::from_millis(20));
-        }
+        })
     }
 
     /// Sets top-level keys of every node's file, as an operator does with an editor. The nodes
@@ -221,9 +235,7 @@ impl Cluster {
 
     /// Kills one node, as the loss of its machine does.
     pub(crate) fn kill_node(&mut self, node: u16) {
-        let mut child = self.children.remove(&node).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.children.remove(&node).unwrap();
     }
 
     pub(crate) fn start_node(&mut self, node: u16, program: &Path) {
@@ -264,29 +276,22 @@ impl Cluster {
             command.arg("node");
         }
         let started = command.arg("--config").arg(self.config(node));
-        self.children.insert(node, started.spawn().unwrap());
+        self.children.insert(node, Process::spawn(started));
+    }
+
+    pub(crate) fn is_running(&mut self, node: u16) -> bool {
+        self.children.get_mut(&node).unwrap().is_running()
     }
 
     /// Stops a node as a service manager does.
     pub(crate) fn stop_node(&mut self, node: u16) {
-        let mut child = self.children.remove(&node).unwrap();
-        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-        assert!(child.wait().unwrap().success());
+        assert!(self.children.remove(&node).unwrap().terminate().success());
     }
 
     /// Waits for a node that exits by itself.
     pub(crate) fn until_exited(&mut self, node: u16) -> ExitStatus {
-        let (child, until) = (
-            self.children.get_mut(&node).unwrap(),
-            Instant::now() + PATIENCE,
-        );
-        loop {
-            if let Some(status) = child.try_wait().unwrap() {
-                return status;
-            }
-            assert!(Instant::now() < until, "node {node} does not exit");
-            thread::sleep(Duration::from_millis(20));
-        }
+        let child = self.children.get_mut(&node).unwrap();
+        block_retrying(PATIENCE, || child.try_wait().unwrap().ok_or("it runs"))
     }
 
     /// Kills all nodes, as a power loss does.
@@ -294,9 +299,7 @@ impl Cluster {
         for child in self.children.values_mut() {
             let _ = child.kill();
         }
-        for (_, mut child) in std::mem::take(&mut self.children) {
-            let _ = child.wait();
-        }
+        self.children.clear();
     }
 
     /// Must be called inside a runtime.
@@ -341,19 +344,13 @@ pub(crate) async fn until_all(
     wanted: &str,
     holds: impl Fn(&serde_json::Value) -> bool,
 ) {
-    let (operator, until) = (cluster.client("operator"), Instant::now() + PATIENCE);
+    let operator = cluster.client("operator");
     for node in cluster.children.keys() {
-        loop {
-            let seen = inspect(&operator, *node).await;
-            if seen.as_ref().is_some_and(&holds) {
-                break;
-            }
-            assert!(
-                Instant::now() < until,
-                "node {node} never {wanted}: {seen:?}"
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let attempt = async || match inspect(&operator, *node).await {
+            Some(status) if holds(&status) => Ok(()),
+            status => Err(format!("node {node} never {wanted}: {status:?}")),
+        };
+        retry(PATIENCE, attempt).await;
     }
 }
 
@@ -408,12 +405,12 @@ impl Load {
 
     /// Waits for `more` further writes.
     pub(crate) async fn more(&self, more: u64) {
-        let (until, mark) = (Instant::now() + PATIENCE, self.written.load(SeqCst) + more);
-        while self.written.load(SeqCst) < mark {
-            assert!(Instant::now() < until, "nothing is written");
+        let goal = self.written.load(SeqCst) + more;
+        let is_reached = || {
             assert!(!self.task.is_finished(), "a request has failed");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+            self.written.load(SeqCst) >= goal
+        };
+        until("more keys are written", is_reached).await;
     }
 
     /// Stops the load while its cluster is unresponsive. Returns how many keys were acknowledged.

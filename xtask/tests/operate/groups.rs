@@ -1,7 +1,7 @@
 //! Backup, restore and recovery of clusters with many groups.
 
 use super::{
-    cluster::{Cluster, Load, PATIENCE, TestDir, call, keys, listed, places},
+    cluster::{Cluster, Load, TestDir, call, keys, listed, places},
     recover::{damage_log, flip_bit},
 };
 use bytes::Bytes;
@@ -14,16 +14,10 @@ use net_quic::{
     backup::{Backup, BackupError, BackupOptions, GroupsBackup, SnapshotError},
     node::{Host, ReplicaNode, ReplicaSettings},
     recovery::{self, HostSurvivor, RecoveryOptions, Source},
+    testing::block_until,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use std::{
-    fs,
-    net::SocketAddr,
-    process::Command,
-    sync::atomic::Ordering::SeqCst,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{fs, net::SocketAddr, process::Command, sync::atomic::Ordering::SeqCst, time::Duration};
 use tokio::task::block_in_place;
 
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
@@ -115,11 +109,10 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
     let command = command.args(line.split(' ')).current_dir(&directory.0);
     let mut killed = command.spawn().unwrap();
     // The first group is complete, and the rate limit holds up the others.
-    let (part, until) = (directory.0.join("all.part"), Instant::now() + PATIENCE);
-    while !fs::metadata(&part).is_ok_and(|part| part.len() > 50) {
-        assert!(Instant::now() < until, "nothing arrives");
-        thread::sleep(Duration::from_millis(5));
-    }
+    let part = directory.0.join("all.part");
+    block_until("the backup has begun", || {
+        fs::metadata(&part).is_ok_and(|part| part.len() > 50)
+    });
     kill_process(Pid::from_child(&killed), Signal::KILL).unwrap();
     killed.wait().unwrap();
     assert_eq!(fs::read(&file).unwrap(), whole, "the older backup is kept");

@@ -4,12 +4,12 @@ use super::cluster::{Cluster, Load, PATIENCE, TestDir, listed, places};
 use bench::app::bank;
 use bytes::Bytes;
 use consensus_core::{ClientId, Sequence, Wire as _, bank::Outcome, service::Answer};
+use net_quic::testing::block_retrying;
 use std::{
     fs,
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     path::Path,
-    thread,
     time::{Duration, Instant},
 };
 
@@ -26,17 +26,10 @@ fn ask(address: SocketAddr, request: &str) -> Option<(u16, String)> {
 
 /// Retries until the response has this status.
 fn wait(address: SocketAddr, question: &str, status: u16) -> String {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some((found, body)) = ask(address, question)
-            && found == status
-        {
-            return body;
-        }
-        assert!(Instant::now() < until, "{question} is never {status}");
-        // Yield the CPU to the node.
-        thread::sleep(Duration::from_millis(5));
-    }
+    block_retrying(PATIENCE, || match ask(address, question) {
+        Some((found, body)) if found == status => Ok(body),
+        response => Err((question, response)),
+    })
 }
 
 /// Gives each node of a cluster that does not run an address for its monitoring, and further lines.

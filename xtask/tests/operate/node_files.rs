@@ -1,79 +1,57 @@
 //! A node's files as an operator handles them: configuration, data directory, certificates.
 
-use crate::program;
-use net_quic::processes::free_addresses;
+use crate::cluster::{TestDir, node_config};
+use net_quic::{
+    processes::{Process, free_addresses},
+    testing::block_until,
+};
 use std::{
     fs,
     net::{TcpListener, UdpSocket},
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
-    process::{Child, Command, Output},
-    thread,
-    time::{Duration, Instant},
 };
-use tempfile::TempDir;
-
-/// Waits until a started node has reached this state.
-fn until(node: &mut Child, what: &str, holds: impl Fn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(node.try_wait().unwrap().is_none(), "it has ended");
-        if Instant::now() > end {
-            // It would outlive the test.
-            node.kill().unwrap();
-            panic!("waited in vain until {what}");
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
-}
 
 /// A directory with certificates and a configuration for each of three nodes. It is removed when
 /// the test ends.
-struct Cluster(TempDir);
+struct Cluster(TestDir);
 
 impl Cluster {
     fn new() -> Self {
-        let cluster = Self(TempDir::new().unwrap());
+        let cluster = Self(TestDir::plain("files"));
         cluster.done(&["certs", "certs"]);
         let addresses = free_addresses(3);
         for node in 1..=3 {
-            let listen = addresses[node - 1];
-            let mut text = format!(
-                "algorithm = \"raft\"\nnode = {node}\nlisten = \"{listen}\"\ndata = \"data-{node}\"\n\
-                 [identity]\ncertificate = \"certs/node-{node}.pem\"\nkey = \"certs/node-{node}.key\"\n\
-                 authority = \"certs/ca.pem\"\n"
-            );
-            for (peer, address) in (1..).zip(&addresses) {
-                text += &format!("[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
-            }
+            let text = node_config(node, &addresses);
             fs::write(cluster.file(&format!("{node}.toml")), text).unwrap();
         }
         cluster
     }
 
     fn file(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.0.0.join(name)
     }
 
-    fn run(&self, words: &[&str]) -> Output {
-        let mut command = Command::new(program());
-        command.args(words).current_dir(&self.0).output().unwrap()
+    /// Starts a node, and waits until `has_started` holds.
+    fn start(&self, config: &str, has_started: impl Fn() -> bool) -> Process {
+        let mut node = Process::spawn(&mut self.0.command(&["node", "--config", config]));
+        block_until("the node has started", || {
+            assert!(node.is_running(), "the node has exited");
+            has_started()
+        });
+        node
     }
 
     /// Standard error of a command that has succeeded.
     fn done(&self, words: &[&str]) -> String {
-        let output = self.run(words);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(0), "{words:?}: {said}");
-        said
+        let output = self.0.run(words);
+        assert_eq!(output.status.code(), Some(0), "{words:?}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
     }
 
     /// Standard error of a command that was rejected.
     fn refused(&self, words: &[&str]) -> String {
-        let output = self.run(words);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(2), "{words:?}: {said}");
-        said
+        self.0.ended(2, words)
     }
 }
 
@@ -181,12 +159,9 @@ fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start(
     cluster.done(&[&node[..], &["--format"]].concat());
     let said = cluster.refused(&check);
     assert!(said.contains(&shared) && said.contains("removed"), "{said}");
-    let mut start = Command::new(program());
-    let mut node = start.args(node).current_dir(&cluster.0).spawn().unwrap();
     let log = cluster.file("data-1/0000000000000001.wal");
-    until(&mut node, "it has a log", || log.exists());
-    node.kill().unwrap();
-    node.wait().unwrap();
+    let node = cluster.start("1.toml", || log.exists());
+    drop(node);
 }
 
 /// As after it was run as root once. Root itself may write everywhere.
@@ -262,11 +237,8 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
     let before = names.map(read);
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
-    let mut renew = Command::new(program());
-    renew.args(["certs", "certs", "--renew"]).stdout(writer);
-    assert!(renew.current_dir(&cluster.0).status().unwrap().success());
+    let status = cluster.0.ended_unread(&["certs", "certs", "--renew"]);
+    assert_eq!(status, Some(0));
     for (name, before) in names.into_iter().zip(before) {
         assert_ne!(read(name), before, "{name}");
     }
@@ -276,18 +248,9 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
 #[test]
 fn cluster_is_created_even_if_the_output_is_not_read() {
     let cluster = Cluster::new();
-    let (reader, writer) = std::io::pipe().unwrap();
-    drop(reader);
-    let mut found = Command::new(program());
-    found.args([
-        "found",
-        "new/",
-        "--disks-later",
-        "--at",
-        "db1:4700,db2:4700",
-    ]);
-    let found = found.current_dir(&cluster.0).stdout(writer).status();
-    assert!(found.unwrap().success());
+    let hosts = "db1:4700,db2:4700";
+    let found = ["found", "new/", "--disks-later", "--at", hosts];
+    assert_eq!(cluster.0.ended_unread(&found), Some(0));
     let config = fs::read_to_string(cluster.file("new/node-2.toml")).unwrap();
     assert!(!config.contains("disk =") && !cluster.file("new/data-2").exists());
     // Its host name may have addresses of IPv4, of IPv6 or of both.
@@ -297,7 +260,9 @@ fn cluster_is_created_even_if_the_output_is_not_read() {
 #[test]
 fn commands_to_paste_are_quoted() {
     let cluster = Cluster::new();
-    let output = cluster.run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
+    let output = cluster
+        .0
+        .run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
     assert!(output.status.success());
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(
@@ -309,13 +274,10 @@ fn commands_to_paste_are_quoted() {
 #[test]
 fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
     let cluster = Cluster::new();
-    let mut format = Command::new(program());
-    format.args(["node", "--config", "1.toml", "--format"]);
-    let output = format
-        .env("RUST_LOG", "raft=verbose")
-        .current_dir(&cluster.0)
-        .output();
-    let output = output.unwrap();
+    let mut format = cluster
+        .0
+        .command(&["node", "--config", "1.toml", "--format"]);
+    let output = format.env("RUST_LOG", "raft=verbose").output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert!(said.contains("`raft=verbose` selects nothing"), "{said}");
@@ -335,14 +297,12 @@ fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
 fn the_directory_of_a_node_that_runs_is_not_replaced() {
     let cluster = Cluster::new();
     cluster.done(&["node", "--config", "1.toml", "--format"]);
-    let mut node = Command::new(program());
-    node.args(["node", "--config", "1.toml"]);
-    let mut node = node.current_dir(&cluster.0).spawn().unwrap();
     let log = cluster.file("data-1/0000000000000001.wal");
-    until(&mut node, "it has a log", || log.exists());
-    let output = cluster.run(&["node", "--config", "1.toml", "--rejoin", "certs"]);
-    node.kill().unwrap();
-    node.wait().unwrap();
+    let node = cluster.start("1.toml", || log.exists());
+    let output = cluster
+        .0
+        .run(&["node", "--config", "1.toml", "--rejoin", "certs"]);
+    drop(node);
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("is open elsewhere"), "{said}");
@@ -448,14 +408,11 @@ fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     cluster.done(&["found", "b", "--at", &at]);
     let config = ["node", "--config", "a/node-1.toml"];
     cluster.done(&[&config[..], &["--format"]].concat());
-    let mut node = Command::new(program());
-    let mut node = node.args(config).current_dir(&cluster.0).spawn().unwrap();
     let file = cluster.file("a/data-1/founding");
     let read = || fs::read_to_string(&file).unwrap_or_default();
     let has_founded = || read().contains("protocol raft");
-    until(&mut node, "it has founded its group", has_founded);
-    node.kill().unwrap();
-    node.wait().unwrap();
+    let node = cluster.start("a/node-1.toml", has_founded);
+    drop(node);
 
     let before = read();
     let other = fs::read_to_string(cluster.file("b/node-1.toml")).unwrap();

@@ -3,17 +3,14 @@
 mod writing;
 
 use super::*;
+pub(crate) use crate::testing::until;
 use crate::transport::bulk;
 use crate::transport::tenancy::Tenancy;
-use crate::{
-    ClusterCa, Endpoint, EndpointConfig, Inbound, Limits, Role,
-    transport::endpoint::CONCURRENT_SNAPSHOTS_MAX,
-};
+use crate::{ClusterCa, Endpoint, EndpointConfig, Inbound, Limits, Role};
 use bytes::Bytes;
 use consensus_core::{
     Boot, ClusterId, DiskId,
     runtime::{SnapshotKeeper as _, Transport as _},
-    service::Chunks,
     storage::wal::RealFileSystem,
 };
 use futures_util::FutureExt as _;
@@ -23,15 +20,6 @@ use tokio::sync::{Notify, mpsc};
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 /// Only a failing test reaches this timeout.
 const PATIENCE: Duration = Duration::from_secs(20);
-
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = timeout(PATIENCE, async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "waited in vain until {what}");
-}
 
 pub(crate) fn endpoint(authority: &ClusterCa, node: u16, limits: Limits) -> Endpoint {
     let node = NodeId(node);

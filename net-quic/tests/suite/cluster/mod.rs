@@ -9,9 +9,11 @@ pub use everything::Everything;
 use bytes::Bytes;
 use consensus_core::{
     Boot, ClientId, ClusterId, DiskId, GroupId, Index, NodeId, Sequence, codec,
-    runtime::{ManageError, Transport, until_known},
+    runtime::Transport as _,
+    runtime::{ManageError, until_known},
     service::{Answer, Refusal},
 };
+pub use net_quic::testing::until;
 use net_quic::{
     Client, ClusterCa, Counter, Endpoint, EndpointConfig, Gateway, Identity, Inbound, Limits,
     LinkControl, Peers, Role, simulation::Simulation,
@@ -121,15 +123,6 @@ pub fn introduce(nodes: &[&Node]) {
 /// Runs a test and its nodes on one simulated machine, where waiting takes no real time.
 pub fn in_virtual_time(test: impl Future<Output = ()> + 'static) {
     Simulation::new(1).check(async |_| test.await);
-}
-
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = tokio::time::timeout(PATIENCE, async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "waited in vain until {what}");
 }
 
 impl Node {

@@ -7,9 +7,10 @@ use net_quic::{
     Client, ClusterCa, Role,
     node::{self, ReplicaNode, Settings},
     processes::free_addresses,
+    testing::until_quiet,
 };
 use raft::Raft;
-use std::{collections::BTreeMap, sync::mpsc, time::Duration};
+use std::{collections::BTreeMap, sync::mpsc};
 
 /// Waits until all nodes have stopped sending.
 async fn until_quiescent(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
@@ -17,17 +18,7 @@ async fn until_quiescent(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
         let counts = nodes.values().map(|node| node.counts().messages_sent);
         counts.sum()
     };
-    let rested = tokio::time::timeout(PATIENCE, async {
-        loop {
-            let before = sent();
-            // A busy machine may delay all heartbeats for a while.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            if sent() == before {
-                return;
-            }
-        }
-    });
-    rested.await.expect("the group quiesces");
+    until_quiet(0, sent).await;
 }
 
 /// Its process keeps sending liveness probes, and no request wakes the others.

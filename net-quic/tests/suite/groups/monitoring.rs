@@ -8,16 +8,16 @@ use crate::cluster::{PATIENCE, made, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence,
-    runtime::Management,
+    runtime::Management as _,
     service::{Answer, replicated_log::Limits},
 };
-use net_quic::{Client, Role, node::ReplicaSettings};
+use net_quic::{Client, Role, node::ReplicaSettings, testing::retry};
 use raft::Raft;
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    time::{sleep, timeout},
+    time::timeout,
 };
 
 /// The full HTTP response of the monitoring server at `address`.
@@ -117,13 +117,11 @@ async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
 }
 
 async fn until_ready(address: SocketAddr) {
-    let ready = async {
-        while !get(address, "/readyz").await.starts_with("HTTP/1.1 200") {
-            sleep(Duration::from_millis(2)).await;
-        }
+    let probe = async || match get(address, "/readyz").await {
+        response if response.starts_with("HTTP/1.1 200") => Ok(()),
+        response => Err(response),
     };
-    let ready = timeout(PATIENCE, ready).await;
-    assert!(ready.is_ok(), "{}", get(address, "/readyz").await);
+    retry(PATIENCE, probe).await;
 }
 
 /// A start function may return only the replicas. Readiness probes and log reclamation must

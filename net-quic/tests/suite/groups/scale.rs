@@ -11,6 +11,7 @@ use futures_util::{
 use net_quic::{
     Counter, Role,
     node::{Host, ReplicaNode, ReplicaSettings, StartError},
+    testing::until_quiet,
 };
 use raft::Raft;
 use std::{
@@ -111,18 +112,7 @@ fn idle_groups_quiesce_and_wake_on_request() {
             messages.sum::<u64>()
         };
         // An active group sends four messages per heartbeat interval, twenty times per second.
-        let began = tokio::time::Instant::now();
-        loop {
-            let before = sent();
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            if sent() - before < u64::from(IDLE_GROUPS) * 10 {
-                break;
-            }
-            assert!(
-                began.elapsed() < crate::cluster::PATIENCE,
-                "they do not quiesce"
-            );
-        }
+        until_quiet(u64::from(IDLE_GROUPS) * 10 - 1, sent).await;
         for session in &mut sessions {
             assert_eq!(add(session, 1).await, 2);
         }

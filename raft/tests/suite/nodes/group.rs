@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, service::replicated_log::Limits, storage::wal};
+pub(crate) use net_quic::testing::until;
 use net_quic::{
     Session,
     node::{self, Durability, ReplicaNode, Settings, StartError},
@@ -124,15 +125,6 @@ fn ending_with(directory: &Path, ending: &str) -> Vec<PathBuf> {
         .map(|entry| entry.path())
         .filter(|path| path.to_string_lossy().ends_with(ending))
         .collect()
-}
-
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = tokio::time::timeout(TIMEOUT, async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "waited in vain until {what}");
 }
 
 /// Runs a test and its nodes on one simulated machine, where waiting takes no real time.

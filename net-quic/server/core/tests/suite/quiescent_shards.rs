@@ -12,9 +12,9 @@ use consensus_node_core::replicated::OverShards;
 use net_quic::{
     Client, ClusterCa, Limits, LinkControl, Role,
     node::{self, RunningNode, Settings},
+    testing::until_quiet,
 };
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
-use tokio::time::{sleep, timeout};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 type Machines = BTreeMap<NodeId, RunningNode<OverShards>>;
 
@@ -24,17 +24,7 @@ async fn until_quiescent(machines: &Machines) {
         let counts = machines.values().map(|node| node.counts().messages_sent);
         counts.sum()
     };
-    let rested = timeout(TIMEOUT, async {
-        loop {
-            let before = sent();
-            // A busy machine may hold up all heartbeats for a while.
-            sleep(Duration::from_secs(1)).await;
-            if sent() == before {
-                return;
-            }
-        }
-    });
-    rested.await.expect("the shards quiesce");
+    until_quiet(0, sent).await;
 }
 
 /// Adds one to a number in the first shard.

@@ -13,7 +13,8 @@ use consensus_core::{
     runtime::Runnable,
     service::{Answer, Refusal},
 };
-use net_quic::{Client, node::RunningNode, processes};
+pub(crate) use net_quic::testing::until;
+use net_quic::{Client, node::RunningNode, processes, testing::retry};
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, UdpSocket},
@@ -27,16 +28,6 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xC0FFEE);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A port that the system chooses.
 pub(crate) const ANYWHERE: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
-
-/// Polls until `holds`. Nodes emit no event that a test could wait for.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = timeout(TIMEOUT, async {
-        while !holds() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "waited in vain until {what}");
-}
 
 /// A node that was stopped a moment ago may still hold its port.
 pub(crate) async fn until_free(address: SocketAddr) {
@@ -123,15 +114,11 @@ pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, 
 /// The accounts that a node has changed, once none of its transactions is in doubt: after a restart it asks
 /// the coordinator for their outcomes first.
 pub(crate) async fn holdings(client: &Client, id: ClientId, node: u16) -> Vec<Update> {
-    let settled = timeout(TIMEOUT, async {
-        loop {
-            match ask_bank(client, id, node, 1, &Operation::Audit {}).await {
-                Outcome::Holdings {
-                    changed, prepared, ..
-                } if prepared.is_empty() => return changed,
-                _ => sleep(Duration::from_millis(10)).await,
-            }
-        }
-    });
-    settled.await.expect("nothing is in doubt for ever")
+    let audit = async || match ask_bank(client, id, node, 1, &Operation::Audit {}).await {
+        Outcome::Holdings {
+            changed, prepared, ..
+        } if prepared.is_empty() => Ok(changed),
+        unsettled => Err(unsettled),
+    };
+    retry(TIMEOUT, audit).await
 }
