@@ -70,6 +70,8 @@ pub use cluster_dir::ClusterDir;
 pub use error::{CallError, LinkError, NameError, NetError, explain};
 pub use pki::ca::{ClusterCa, VALIDITY};
 pub use pki::identity::{Identity, Name, Role};
+#[doc(hidden)]
+pub use pki::watcher::IdentityWatcher;
 #[allow(deprecated)]
 pub use site::Site;
 pub use transport::address_book::{address_of, host_of, member, member_at};

@@ -3,7 +3,7 @@
 
 use super::ClusterDir;
 use crate::{
-    ClusterCa, Endpoint, Identity, Name, NetError, Role, VALIDITY,
+    ClusterCa, Endpoint, Identity, IdentityWatcher, Name, NetError, Role, VALIDITY,
     node::{Host, RunningNode},
     pki::{identity, pem_file, revocation},
     transport::snapshots::blocking,
@@ -73,11 +73,15 @@ pub(super) async fn watch<T>(
     };
     let mut seen = blocking(read).await.ok();
     let mut lists_seen = SortedMap::new();
-    let mut told = String::new();
+    let (certificate, key) = cluster.files(role);
+    let [trusted, lists] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
+    let paths = vec![certificate, key, trusted, lists];
+    let mut watcher = IdentityWatcher::new(move || paths.clone());
     loop {
         let not_after = *ends.borrow_and_update();
         let left = not_after.duration_since(platform::wall_clock());
         let wait = left.unwrap_or_default() / 3;
+        let wait = wait.min(watcher.retry_in().unwrap_or(wait));
         select! {
             () = sleep_on_both_clocks(wait.clamp(PAUSE.0, PAUSE.1)) => {}
             changed = ends.changed() => match changed {
@@ -86,7 +90,7 @@ pub(super) async fn watch<T>(
             }
         }
         let directory = cluster.clone();
-        let found = blocking(move || {
+        let read = move || {
             let found = directory.without_lists(role)?;
             // If the lists are unreadable, the owner keeps its current ones but still gets the
             // certificate.
@@ -95,8 +99,8 @@ pub(super) async fn watch<T>(
                 Err(error) => (Vec::new(), Some(error)),
             };
             Ok::<_, NetError>((found.revoking(lists), unread))
-        })
-        .await;
+        };
+        let found = watcher.read(read).await;
         let Some(owner) = owner.upgrade() else {
             return;
         };
@@ -115,15 +119,12 @@ pub(super) async fn watch<T>(
             unread.map_or(Ok(()), Err)
         };
         // On an error the owner keeps its current identity.
-        let error = taken.await.err().map(|error| error.to_string());
-        let error = error.unwrap_or_default();
-        if !error.is_empty() && error != told {
+        if let Some(error) = watcher.record(taken.await) {
             let directory = cluster.dir.display();
             tracing::warn!(
                 "cannot reload all certificate files of {role} from {directory}: {error}"
             );
         }
-        told = error;
     }
 }
 

@@ -11,3 +11,4 @@ pub(crate) mod pem_file;
 pub(crate) mod revocation;
 pub(crate) mod tls;
 pub(crate) mod verify;
+pub(crate) mod watcher;

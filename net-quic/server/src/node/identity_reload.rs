@@ -5,55 +5,33 @@
 //! files atomically. Files that are overwritten wait for the signal, because only their writer
 //! knows when the set is complete.
 
-use super::{blocking, config::IdentityFiles, revocation};
+use super::{config::IdentityFiles, revocation};
 use consensus_core::{platform, runtime::Runnable};
-use net_quic::{Identity, NetError, node::RunningNode};
-use std::{fs, path::PathBuf, time::Duration};
-use tokio::time::Instant;
+use net_quic::{Identity, IdentityWatcher, node::RunningNode};
+use std::time::Duration;
 
 /// How often the paths are resolved.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The delay before a failed reload is retried doubles up to this. A retry can succeed without any
-/// change of the files: a peer may have learned the new CA, or the certificate may have become
-/// valid.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-
-/// The file that each path resolves to, if any.
-type Targets = Vec<Option<PathBuf>>;
-
 /// Tracks the identity files of a node.
 pub(super) struct IdentityReloader {
     files: IdentityFiles,
-    /// The resolved paths at the last attempt to load the files.
-    targets: Targets,
-    /// `None` if the last reload succeeded.
-    failure: Option<Failure>,
-}
-
-struct Failure {
-    message: String,
-    retry_at: Instant,
-    delay: Duration,
+    watcher: IdentityWatcher,
 }
 
 impl IdentityReloader {
     /// Call this before the files are first read, so that a change during the start is noticed.
     pub(super) fn new(files: IdentityFiles) -> Self {
-        Self {
-            targets: targets(&files),
-            files,
-            failure: None,
-        }
+        let mut watcher = watcher(files.clone());
+        watcher.mark_read();
+        Self { files, watcher }
     }
 
     /// Reloads if a link has been swapped or a retry is due.
     pub(super) async fn poll<A: Runnable>(&mut self, node: &RunningNode<A>) {
-        let retry_at = self.failure.as_ref().map(|failure| failure.retry_at);
-        let files = self.files.clone();
-        if blocking(move || targets(&files)).await != self.targets {
+        if self.watcher.is_relinked().await {
             self.reload(node, None).await;
-        } else if retry_at.is_some_and(|at| at <= Instant::now()) {
+        } else if self.watcher.retry_in() == Some(Duration::ZERO) {
             self.attempt(node).await;
         }
     }
@@ -67,15 +45,13 @@ impl IdentityReloader {
         if let Some(files) = files {
             self.files.clone_from(files);
         }
-        self.failure = None;
+        self.watcher = watcher(self.files.clone());
         self.attempt(node).await;
     }
 
     async fn attempt<A: Runnable>(&mut self, node: &RunningNode<A>) {
         let files = self.files.clone();
-        let loaded;
-        (self.targets, loaded) = blocking(move || load(&files)).await;
-        let result = match loaded {
+        let result = match self.watcher.read(move || files.load()).await {
             Ok(identity) => {
                 let reloaded = node.reload_if_accepted(&identity).await;
                 reloaded.map(|()| log_success(&identity))
@@ -83,41 +59,19 @@ impl IdentityReloader {
             Err(error) => Err(error),
         };
         // A wrong file must not stop a running node.
-        let previous = self.failure.take();
-        self.failure = result.err().map(|error| failed(&error, previous));
-    }
-}
-
-/// Reads one version of the files, even if a link is swapped meanwhile.
-fn load(files: &IdentityFiles) -> (Targets, Result<Identity, NetError>) {
-    loop {
-        let before = targets(files);
-        let loaded = files.load();
-        if targets(files) == before {
-            return (before, loaded);
+        if let Some(error) = self.watcher.record(result) {
+            tracing::error!("the old identity stays in use: {error}");
         }
     }
 }
 
-fn targets(files: &IdentityFiles) -> Targets {
-    let paths = [&files.certificate, &files.key, &files.authority];
-    let linked = revocation::linked_file(&files.authority);
-    let paths = paths.into_iter().chain(&files.revoked).chain(&linked);
-    paths.map(|path| fs::canonicalize(path).ok()).collect()
-}
-
-/// Logs the error, unless the previous attempt had the same one, and schedules a retry.
-fn failed(error: &NetError, previous: Option<Failure>) -> Failure {
-    let message = error.to_string();
-    if previous.as_ref().is_none_or(|old| old.message != message) {
-        tracing::error!("the old identity stays in use: {message}");
-    }
-    let delay = previous.map_or(POLL_INTERVAL, |old| RETRY_DELAY_MAX.min(2 * old.delay));
-    Failure {
-        message,
-        retry_at: Instant::now() + delay,
-        delay,
-    }
+fn watcher(files: IdentityFiles) -> IdentityWatcher {
+    IdentityWatcher::new(move || {
+        let paths = [&files.certificate, &files.key, &files.authority];
+        let linked = revocation::linked_file(&files.authority);
+        let paths = paths.into_iter().chain(&files.revoked).cloned();
+        paths.chain(linked).collect()
+    })
 }
 
 fn log_success(identity: &Identity) {

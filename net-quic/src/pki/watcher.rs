@@ -1,0 +1,90 @@
+//! Reloads identity files for the server and for [`ClusterDir`](crate::ClusterDir), which decide
+//! when to look at the files and which of their contents to apply.
+
+use crate::{NetError, transport::snapshots::blocking};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+
+/// The delay before a failed reload is retried doubles up to this. A retry can succeed without any
+/// change of the files: a peer may have learned the new CA, or the certificate may have become
+/// valid.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+
+type Paths = dyn Fn() -> Vec<PathBuf> + Send + Sync;
+
+/// Reads consistent versions of identity files, and schedules the retry of a failed reload.
+pub struct IdentityWatcher {
+    paths: Arc<Paths>,
+    /// The files that the paths resolved to when they were last read.
+    targets: Vec<Option<PathBuf>>,
+    /// `None` if the last reload succeeded.
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    message: String,
+    retry_at: Instant,
+    delay: Duration,
+}
+
+impl IdentityWatcher {
+    /// Watches the files that `paths` lists.
+    pub fn new(paths: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static) -> Self {
+        Self {
+            targets: Vec::new(),
+            paths: Arc::new(paths),
+            failure: None,
+        }
+    }
+
+    /// Takes the current links as read, for a caller that is about to read the files itself. Blocks.
+    pub fn mark_read(&mut self) {
+        self.targets = resolve(&*self.paths);
+    }
+
+    /// Whether a symbolic link was swapped since the files were last read.
+    pub async fn is_relinked(&self) -> bool {
+        let paths = Arc::clone(&self.paths);
+        blocking(move || resolve(&*paths)).await != self.targets
+    }
+
+    /// Runs `read` on a blocking thread, and again if a link was swapped meanwhile.
+    pub async fn read<T: Send + 'static>(&mut self, read: impl Fn() -> T + Send + 'static) -> T {
+        let paths = Arc::clone(&self.paths);
+        let read_one_version = move || loop {
+            let (before, contents) = (resolve(&*paths), read());
+            if resolve(&*paths) == before {
+                return (before, contents);
+            }
+        };
+        let (targets, contents) = blocking(read_one_version).await;
+        self.targets = targets;
+        contents
+    }
+
+    /// Records the result of a reload. Returns the error to log, unless it repeats the last one.
+    pub fn record(&mut self, result: Result<(), NetError>) -> Option<NetError> {
+        let (previous, error) = (self.failure.take(), result.err()?);
+        let message = error.to_string();
+        let is_new = previous.as_ref().is_none_or(|old| old.message != message);
+        let delay = previous.map_or(RETRY_DELAY_MIN, |old| RETRY_DELAY_MAX.min(2 * old.delay));
+        self.failure = Some(Failure {
+            message,
+            retry_at: Instant::now() + delay,
+            delay,
+        });
+        is_new.then_some(error)
+    }
+
+    /// The time until the next retry, if the last reload failed.
+    pub fn retry_in(&self) -> Option<Duration> {
+        Some(self.failure.as_ref()?.retry_at - Instant::now())
+    }
+}
+
+fn resolve(paths: &Paths) -> Vec<Option<PathBuf>> {
+    let target = |path| fs::canonicalize(path).ok();
+    paths().into_iter().map(target).collect()
+}
