@@ -3,16 +3,33 @@
 //! Ink and grid take their colours from the page's style sheet, so that one drawing works in light and dark
 //! mode. The colours of the series can be distinguished in both.
 
-use super::model::Run;
+use super::{
+    model::Run,
+    number::{grouped, micros},
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hdrhistogram::{Histogram, serialization::Deserializer};
 use maud::{Markup, PreEscaped, html};
 use plotters::{
-    coord::combinators::WithKeyPoints, element::DashedPathElement, prelude::*, style::text_anchor,
+    coord::{
+        combinators::WithKeyPoints,
+        ranged1d::{AsRangedCoord, ValueFormatter},
+    },
+    element::DashedPathElement,
+    prelude::*,
+    style::text_anchor,
 };
 use std::{error::Error, iter};
 
-type Drawn = Result<(), Box<dyn Error>>;
+/// The elements that `plotters` cannot draw, such as marks with tooltips.
+type Overlay = Result<Markup, Box<dyn Error>>;
+type Chart<'a, 'b, X, Y> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<X, Y>>;
+
+/// The range of an axis, the most labels that it gets, and their format.
+pub(super) struct Axis<'a, R>(pub R, pub usize, pub &'a dyn Fn(f64) -> String);
+
+/// More labels on one axis would overlap.
+const LABELS_MAX: usize = 11;
 
 /// Two charts fit side by side on a desktop, and one is still legible on a phone.
 pub(super) const SIZE: (u32, u32) = (520, 340);
@@ -122,7 +139,7 @@ impl Style {
         }
     }
 
-    fn ink(self) -> RGBColor {
+    pub(super) fn ink(self) -> RGBColor {
         let (r, g, b) = PALETTE[self.hue % PALETTE.len()];
         RGBColor(r, g, b)
     }
@@ -150,7 +167,7 @@ impl Style {
     }
 
     /// A line through these points.
-    fn line<'a>(
+    pub(super) fn line<'a>(
         self,
         points: Vec<(f64, f64)>,
         stroke: ShapeStyle,
@@ -195,26 +212,13 @@ pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
     let top = points().map(|(_, y)| y).reduce(f64::max)?;
     let bottom = points().map(|(_, y)| y).reduce(f64::min)?;
     let right = points().map(|(x, _)| x).reduce(f64::max)?.max(100.0);
-    svg("Response time by percentile", |root| {
-        let mut chart = ChartBuilder::on(root)
-            .margin(10)
-            .margin_right(30)
-            .x_label_area_size(30)
-            .y_label_area_size(70)
-            .build_cartesian_2d((1.0..right).log_scale(), times(bottom, top))?;
-        chart
-            .configure_mesh()
-            .light_line_style(TRANSPARENT)
-            .bold_line_style(GRID.mix(0.3))
-            .axis_style(GRID)
-            .label_style(FONT)
-            .x_label_formatter(&|x| percentile(*x))
-            .y_label_formatter(&|y| super::number::micros(*y))
-            .draw()?;
+    let x = Axis((1.0..right).log_scale(), LABELS_MAX, &percentile);
+    let y = Axis(times(bottom, top), LABELS_MAX, &micros);
+    svg("Response time by percentile", (0, 0), x, y, |chart| {
         for (style, points) in curves {
             chart.draw_series(style.line(points, style.ink().stroke_width(2)))?;
         }
-        Ok(())
+        Ok(html! {})
     })
 }
 
@@ -235,23 +239,11 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let highest = all.map(|(_, rate)| rate).reduce(f64::max)?.max(1.0);
     let top = highest / (0.9 - lanes * lane);
     let right = f64::from(points().map(|point| point.second).max()? + 1);
-    svg("Operations per second over time, with the faults", |root| {
-        let mut chart = ChartBuilder::on(root)
-            .margin(10)
-            .margin_right(30)
-            .x_label_area_size(30)
-            .y_label_area_size(70)
-            .build_cartesian_2d(0.0..right, 0.0..top)?;
-        chart
-            .configure_mesh()
-            .light_line_style(TRANSPARENT)
-            .bold_line_style(GRID.mix(0.3))
-            .axis_style(GRID)
-            .label_style(FONT)
-            .x_labels((right as usize + 1).min(11))
-            .x_label_formatter(&|x| format!("{x:.0} s"))
-            .y_label_formatter(&|y| super::number::grouped(*y))
-            .draw()?;
+    let seconds = |x: f64| format!("{x:.0} s");
+    let x = Axis(0.0..right, (right as usize + 1).min(LABELS_MAX), &seconds);
+    let y = Axis(0.0..top, LABELS_MAX, &grouped);
+    let name = "Operations per second over time, with the faults";
+    svg(name, (0, 0), x, y, |chart| {
         for (style, run) in runs {
             let points: Vec<_> = rates(run).collect();
             if let [only] = points[..] {
@@ -295,7 +287,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
             let style = style.pos(text_anchor::Pos::new(side, text_anchor::VPos::Top));
             chart.draw_series(iter::once(Text::new(label, (at, top), style)))?;
         }
-        Ok(())
+        Ok(html! {})
     })
 }
 
@@ -344,24 +336,10 @@ pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
     let right = points().map(|point| point.0).reduce(f64::max)? * 1.1;
     let top = points().map(|point| point.2).reduce(f64::max)?;
     let bottom = points().map(|point| point.1).reduce(f64::min)?;
-    let across = 0.0..right.max(1.0);
-    svg("Response time over throughput", |root| {
-        let mut chart = ChartBuilder::on(root)
-            .margin(10)
-            .margin_right(30)
-            .x_label_area_size(30)
-            .y_label_area_size(70)
-            .build_cartesian_2d(across, times(bottom, top))?;
-        chart
-            .configure_mesh()
-            .light_line_style(TRANSPARENT)
-            .bold_line_style(GRID.mix(0.3))
-            .axis_style(GRID)
-            .label_style(FONT)
-            .x_labels(5)
-            .x_label_formatter(&|x| format!("{} /s", super::number::grouped(*x)))
-            .y_label_formatter(&|y| super::number::micros(*y))
-            .draw()?;
+    let rate = |x: f64| format!("{} /s", grouped(x));
+    let x = Axis(0.0..right.max(1.0), 5, &rate);
+    let y = Axis(times(bottom, top), LABELS_MAX, &micros);
+    svg("Response time over throughput", (0, 0), x, y, |chart| {
         for (style, points) in series {
             let ink = style.ink();
             let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
@@ -373,7 +351,7 @@ pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
             let dots = medians.into_iter();
             chart.draw_series(dots.map(|at| Circle::new(at, 5, style.dot())))?;
         }
-        Ok(())
+        Ok(html! {})
     })
 }
 
@@ -442,18 +420,48 @@ pub(super) fn alone(rows: &[Vec<String>], key: &[(Style, String)], note: Option<
     file.into_string() + "\n"
 }
 
-/// A drawing with a label for screen readers; the figures are in the page's tables.
+/// Renders a chart. `name` is its label for screen readers; the figures are in the page's tables.
+/// `above` and `below` are the pixels to leave free for captions.
 #[inline]
-fn svg(
+pub(super) fn svg<X, Y>(
     name: &str,
-    draw: impl FnOnce(&DrawingArea<SVGBackend<'_>, plotters::coord::Shift>) -> Drawn,
-) -> Option<String> {
+    (above, below): (u32, u32),
+    Axis(x, x_labels, x_text): Axis<'_, X>,
+    Axis(y, y_labels, y_text): Axis<'_, Y>,
+    draw: impl FnOnce(&mut Chart<'_, '_, X::CoordDescType, Y::CoordDescType>) -> Overlay,
+) -> Option<String>
+where
+    X: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+    Y: AsRangedCoord<Value = f64, CoordDescType: ValueFormatter<f64>>,
+{
     let mut text = String::new();
-    {
+    let overlay = {
         let root = SVGBackend::with_string(&mut text, SIZE).into_drawing_area();
-        draw(&root).ok()?;
+        let mut chart = ChartBuilder::on(&root)
+            .margin(10)
+            .margin_top(10 + above)
+            .margin_right(30)
+            .x_label_area_size(30 + below)
+            .y_label_area_size(70)
+            .build_cartesian_2d(x, y)
+            .ok()?;
+        chart
+            .configure_mesh()
+            .light_line_style(TRANSPARENT)
+            .bold_line_style(GRID.mix(0.3))
+            .axis_style(GRID)
+            .label_style(FONT)
+            .x_labels(x_labels)
+            .y_labels(y_labels)
+            .x_label_formatter(&|x| x_text(*x))
+            .y_label_formatter(&|y| y_text(*y))
+            .draw()
+            .ok()?;
+        let overlay = draw(&mut chart).ok()?;
         root.present().ok()?;
-    }
+        overlay
+    };
+    text.insert_str(text.rfind("</svg>")?, &overlay.into_string());
     let label = format!(" role=\"img\" aria-label=\"{name}\"");
     // Inline SVG needs no namespace. Without it, the page contains no URL at all.
     let text = text.replacen(" xmlns=\"http://www.w3.org/2000/svg\"", &label, 1);

@@ -4,7 +4,7 @@
 use super::{Figure, Panel, Series, Sweep};
 use crate::{
     report::{
-        chart::{SIZE, Style, alone},
+        chart::{Axis, SIZE, Style, alone, svg},
         conditions::phrase,
         model::Setting,
         number::grouped,
@@ -12,11 +12,9 @@ use crate::{
     statistics::median,
 };
 use maud::{Markup, html};
+use plotters::style::Color as _;
 
-const LEFT: f64 = 72.0;
-const RIGHT: f64 = SIZE.0 as f64 - 12.0;
-const TOP: f64 = 52.0;
-const BOTTOM: f64 = SIZE.1 as f64 - 46.0;
+const WIDTH: f64 = SIZE.0 as f64;
 /// Positive values that span more than this factor get a logarithmic axis.
 const LINEAR_SPAN: f64 = 20.0;
 /// A logarithmic axis ends here. Smaller values are drawn at the tick for zero.
@@ -48,12 +46,12 @@ fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> 
 }
 
 /// The vertical axis. Its ticks are evenly spaced; a logarithmic axis may start with a tick for zero.
-struct Axis {
+struct Scale {
     ticks: Vec<f64>,
     is_logarithmic: bool,
 }
 
-impl Axis {
+impl Scale {
     fn covering(values: &[f64]) -> Self {
         let highest = values.iter().copied().fold(0.0, f64::max);
         let positive = values.iter().copied().filter(|value| *value >= SMALLEST);
@@ -86,6 +84,7 @@ impl Axis {
         }
     }
 
+    /// The height of a value, counted in ticks.
     fn y(&self, value: f64) -> f64 {
         let intervals = (self.ticks.len() - 1) as f64;
         let top = self.ticks[self.ticks.len() - 1];
@@ -94,7 +93,7 @@ impl Axis {
             true => (top / value).log10() / intervals,
             false => 1.0 - value / top,
         };
-        (TOP + below_top * (BOTTOM - TOP)).round()
+        (1.0 - below_top) * intervals
     }
 }
 
@@ -109,13 +108,21 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     if values.is_empty() {
         return None;
     }
-    let vertical = Axis::covering(&values);
-    let step = (RIGHT - LEFT) / panel.values.len() as f64;
-    let tick = |position: usize| (LEFT + (position as f64 + 0.5) * step).round();
-    // Series are shifted a little, so that equal values do not hide each other.
-    let x = |number: usize, point: &Point| {
-        tick(point.position) + 3.0 * (number as f64 - (series.len() - 1) as f64 / 2.0)
+    let vertical = Scale::covering(&values);
+    let (columns, rows) = (panel.values.len(), vertical.ticks.len());
+    // Series are shifted by a few pixels, so that equal values do not hide each other.
+    let at = |number: usize, point: &Point, value: f64| {
+        let shift = (number as f64 - (series.len() - 1) as f64 / 2.0) * 4.0 / WIDTH;
+        let x = point.position as f64 + shift * columns as f64;
+        (x, vertical.y(value))
     };
+    let x_text = |x: f64| match panel.values[x.round() as usize] {
+        value if value.fract() == 0.0 => grouped(value),
+        value => value.to_string(),
+    };
+    let y_text = |y: f64| figure.text(vertical.ticks[y.round() as usize]);
+    let x = Axis(-0.45..columns as f64 - 0.55, columns, &x_text);
+    let y = Axis(0.0..(rows - 1) as f64, rows, &y_text);
     let scale = if vertical.is_logarithmic {
         ", log scale"
     } else {
@@ -123,46 +130,36 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     };
     let name = format!("{} by {}", figure.title(), axis.label());
     // A long caption shrinks to fit. A character is about 0.6 of the font size wide.
-    let caption_size = (RIGHT / (0.6 * panel.caption.chars().count() as f64))
+    let caption_size = ((WIDTH - 12.0) / (0.6 * panel.caption.chars().count() as f64))
         .floor()
         .min(14.0);
-    let chart = html! {
-        svg viewBox={ "0 0 " (SIZE.0) " " (SIZE.1) } role="img" aria-label=(name)
-            font-family="sans-serif" font-size="14" {
+    svg(&name, (42, 6), x, y, |chart| {
+        for (number, (Series { style, .. }, points)) in series.iter().enumerate() {
+            let medians = points.iter().map(|point| at(number, point, point.median));
+            chart.draw_series(style.line(medians.collect(), style.ink().stroke_width(2)))?;
+        }
+        Ok(html! { g font-family="sans-serif" font-size="14" {
             text x="8" y="18" font-weight="bold" { (figure.title()) (scale) }
             text x="8" y="36" font-size=(caption_size) { (panel.caption) }
-            @for value in &vertical.ticks {
-                @let y = vertical.y(*value);
-                line x1=(LEFT) x2=(RIGHT) y1=(y) y2=(y) stroke="#808080" opacity="0.3" {}
-                text x=(LEFT - 6.0) y=(y + 5.0) text-anchor="end" { (figure.text(*value)) }
-            }
-            @for (position, value) in panel.values.iter().enumerate() {
-                text x=(tick(position)) y=(BOTTOM + 22.0) text-anchor="middle" {
-                    @if value.fract() == 0.0 { (grouped(*value)) } @else { (value) }
-                }
-            }
-            text x=((LEFT + RIGHT) / 2.0) y=(BOTTOM + 40.0) text-anchor="middle" {
+            text x=(WIDTH / 2.0 + 25.0) y=(SIZE.1 - 6) text-anchor="middle" {
                 (axis.label()) @if axis == Setting::Payload { " (bytes)" }
             }
             @for (number, (series, points)) in series.iter().enumerate() {
-                @let colour = series.style.colour();
-                polyline fill="none" stroke=(colour) stroke-width="2" stroke-dasharray=(series.style.dashes())
-                    points={ @for point in points { (x(number, point)) "," (vertical.y(point.median)) " " } } {}
                 @for point in points {
-                    @let x = x(number, point);
-                    g stroke=(colour) fill=(colour) {
+                    @let pixel = |value| chart.backend_coord(&at(number, point, value));
+                    @let (x, y) = pixel(point.median);
+                    g stroke=(series.style.colour()) fill=(series.style.colour()) {
                         title {
                             (series.name) ", " (phrase(axis, panel.values[point.position])) ": "
                             (figure.text(point.median))
                         }
-                        line x1=(x) x2=(x) y1=(vertical.y(point.range.0)) y2=(vertical.y(point.range.1)) {}
-                        (mark(series.style, point, x, vertical.y(point.median)))
+                        line x1=(x) x2=(x) y1=(pixel(point.range.0).1) y2=(pixel(point.range.1).1) {}
+                        (mark(series.style, point, x.into(), y.into()))
                     }
                 }
             }
-        }
-    };
-    Some(chart.into_string())
+        } })
+    })
 }
 
 fn mark(style: Style, point: &Point, x: f64, y: f64) -> Markup {
