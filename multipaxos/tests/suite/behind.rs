@@ -78,7 +78,7 @@ fn leadership_goes_to_the_voter_that_has_everything() {
     assert_eq!(cluster.leaders(), [2]);
 }
 
-/// It would have to catch up first, which would block all commands.
+/// The lagging node would have to catch up first, which would block all commands.
 #[test]
 fn a_named_target_leads_once_it_has_caught_up() {
     let mut cluster = with_nodes_behind(3, &[3]);

@@ -73,7 +73,7 @@ fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
     sum.assert_busy(20, 5_000);
 }
 
-/// It would write nothing, and so lead forever while it rejects every call.
+/// The leader would write nothing, and so lead forever while it rejects every call.
 #[test]
 fn a_quiescent_leader_whose_disk_is_full_hands_over() {
     let settings = Settings {

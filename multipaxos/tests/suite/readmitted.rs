@@ -191,7 +191,8 @@ fn a_new_disk_does_not_forget_its_admission_in_a_crash() {
     assert_eq!(cluster.stop(3).last(), Some(&Record::Chosen { through }));
 }
 
-/// Its configuration lists the other initial members, and a replica would take them for the group.
+/// The node's configuration lists the other initial members, and a replica would mistake them
+/// for the membership.
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
     let takes = |disk, index| {

@@ -151,7 +151,8 @@ fn the_version_of_the_roster_changes_with_the_roster() {
     }
 }
 
-/// Its configuration lists the other initial members, and a follower would take them for the group.
+/// The node's configuration lists the other initial members, and a follower would mistake them
+/// for the membership.
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
     let takes = |disk, kind| {

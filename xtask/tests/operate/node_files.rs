@@ -164,7 +164,7 @@ fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start(
     drop(node);
 }
 
-/// As after it was run as root once. Root itself may write everywhere.
+/// This happens after the node has run as root once. Root itself may write everywhere.
 #[test]
 fn a_check_names_a_file_that_the_node_cannot_write() {
     if rustix::process::geteuid().is_root() {
@@ -253,7 +253,7 @@ fn cluster_is_created_even_if_the_output_is_not_read() {
     assert_eq!(cluster.0.ended_unread(&found), Some(0));
     let config = fs::read_to_string(cluster.file("new/node-2.toml")).unwrap();
     assert!(!config.contains("disk =") && !cluster.file("new/data-2").exists());
-    // Its host name may have addresses of IPv4, of IPv6 or of both.
+    // The host name may resolve to IPv4 addresses, IPv6 addresses or both.
     assert!(config.contains("listen = \"[::]:4700\""), "{config}");
 }
 
@@ -292,7 +292,7 @@ fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
     assert!(config.contains("algorithm = \"multipaxos\"\n"), "{config}");
 }
 
-/// It would keep writing into the moved directory, while the group relies on another disk.
+/// The node would keep writing into the moved directory, while the group relies on another disk.
 #[test]
 fn the_directory_of_a_node_that_runs_is_not_replaced() {
     let cluster = Cluster::new();
@@ -504,7 +504,7 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
     cluster.done(&check);
 }
 
-/// As after a `--rejoin` to which the group did not respond.
+/// This happens after a `--rejoin` to which the group did not respond.
 #[test]
 fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
     let cluster = Cluster::new();

@@ -5,7 +5,7 @@ use consensus_core::{NodeId, platform::wall_clock};
 use raft::Raft;
 use std::{fs, time::Duration};
 
-/// They pick up renewed certificates from their directory without a restart.
+/// Nodes and clients load renewed certificates from their directory without a restart.
 #[test]
 fn nodes_and_clients_outlive_their_certificates() {
     in_virtual_time(async {

@@ -1,4 +1,5 @@
-//! Changed addresses: clients and nodes find a group whose members are no longer where the program says.
+//! Changed addresses: clients and nodes find a group whose members are no longer at their
+//! configured addresses.
 
 #![allow(clippy::unwrap_used)]
 

@@ -68,7 +68,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
             "{error}"
         );
         assert_eq!(*index.get_or_insert(entry.index), entry.index);
-        // Its address is free, although connections were open.
+        // The node's address is free, although connections were open.
         drop(node);
         // The command is committed, so a program without the correction fails at it again.
         node = start(attempt == 2).await;

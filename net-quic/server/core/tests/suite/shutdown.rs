@@ -31,7 +31,7 @@ impl Service<OverShards> for Asked {
     }
 }
 
-/// Its status names the leader of the first shard only, and here that one has no leader.
+/// The status names the leader of the first shard only, and here that shard has no leader.
 #[tokio::test]
 async fn a_node_that_stops_hands_over_whichever_shards_it_leads() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();

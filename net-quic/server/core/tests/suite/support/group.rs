@@ -129,7 +129,7 @@ impl<A: LogProtocol> Group<A> {
                 match self.operator.transfer_leadership(to, TIMEOUT).await {
                     Ok(_) | Err(ManageError::TransferFailed | ManageError::Unknown) => {}
                     Err(error) if error.is_passing() => {}
-                    // It has been elected meanwhile.
+                    // The node has been elected meanwhile.
                     Err(error) => assert!(leads(&self.nodes[&id]), "{error}"),
                 }
             }
