@@ -101,7 +101,7 @@ pub trait StateMachine {
     /// The [default](crate::service::CUSTOM_APPLICATION) differs only from the built-in store. A
     /// service can be given a name in a rolling upgrade; after that the name must not change.
     fn application_name(&self) -> &'static str {
-        crate::service::CUSTOM_APPLICATION
+        super::CUSTOM_APPLICATION
     }
 
     /// For a state machine that keeps its state on disk: where the state is, and the owner that

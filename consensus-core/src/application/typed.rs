@@ -75,7 +75,7 @@ mod hashing;
 
 pub use crate::application::checksum::Checksum;
 
-use crate::{Index, StateMachine, service::CUSTOM_APPLICATION};
+use crate::{Index, StateMachine, application::CUSTOM_APPLICATION};
 use alloc::{
     format,
     string::{String, ToString},

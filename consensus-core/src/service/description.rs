@@ -6,14 +6,6 @@ use crate::{
 };
 use core::fmt;
 
-/// The [application name](crate::StateMachine::application_name) of the key-value stores and the
-/// bank that `consensus-node` runs.
-pub const BUILT_IN_APPLICATION: &str = "built-in";
-
-/// The [application name](crate::StateMachine::application_name) of a user's service that has none
-/// of its own. It matches every name except [`BUILT_IN_APPLICATION`].
-pub const CUSTOM_APPLICATION: &str = "custom";
-
 /// The limits of the service of one contract.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -17,8 +17,8 @@ pub mod replicated_log;
 mod snapshot;
 mod waiting;
 
+pub use crate::application::{BUILT_IN_APPLICATION, CUSTOM_APPLICATION};
 pub use churn::Churn;
-pub use description::{BUILT_IN_APPLICATION, CUSTOM_APPLICATION};
 #[doc(hidden)]
 pub use description::{ContractTypes, ServiceLimits};
 pub use manage::{Group, Manage};

@@ -251,7 +251,7 @@ impl KeyValue {
 
 impl StateMachine for KeyValue {
     fn application_name(&self) -> &'static str {
-        crate::service::BUILT_IN_APPLICATION
+        crate::application::BUILT_IN_APPLICATION
     }
 
     /// A command that cannot be decoded gets an empty result.
