@@ -1,6 +1,7 @@
 //! The messages between machines and the records of a machine, each tagged with the component that
 //! it belongs to.
 
+use super::relay::Envelope;
 use crate::{
     Boot, Class, DecodeError, Decoder, Epoch, Field, Index, Wire,
     contract::replicated_log::{Manifest, Membership, SnapshotId},
@@ -195,6 +196,10 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
                     part: Field::take(&mut input)?,
                 };
                 input.finish("Snapshot")?;
+                // Fail here, where the transport counts malformed messages.
+                if let Some(envelope) = message.envelope() {
+                    Envelope::decode(envelope.clone())?;
+                }
                 Ok(message)
             }
             6 => {

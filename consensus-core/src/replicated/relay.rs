@@ -20,7 +20,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A message between the machines `from` and `to`, which a third machine may forward.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Envelope {
+pub(super) enum Envelope {
     Probe {
         from: NodeId,
         to: NodeId,
