@@ -6,11 +6,15 @@ use super::*;
 pub(crate) use crate::testing::until;
 use crate::transport::bulk;
 use crate::transport::tenancy::Tenancy;
-use crate::{ClusterCa, Endpoint, EndpointConfig, Inbound, Limits, Role};
+use crate::{
+    ClusterCa, Endpoint, EndpointConfig, Inbound, Limits, Role,
+    transport::endpoint::CONCURRENT_SNAPSHOTS_MAX,
+};
 use bytes::Bytes;
 use consensus_core::{
     Boot, ClusterId, DiskId,
     runtime::{SnapshotKeeper as _, Transport as _},
+    service::Chunks,
     storage::wal::RealFileSystem,
 };
 use futures_util::FutureExt as _;
