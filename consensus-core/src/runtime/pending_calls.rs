@@ -71,6 +71,7 @@ impl PendingCalls {
 
     fn end(&mut self, id: CallId) -> Option<State> {
         let entry = self.entry(id)?;
+        // Invalidate the ID, so that a late response cannot reach the slot's next call.
         entry.generation = entry.generation.wrapping_add(1).max(1);
         let state = core::mem::replace(&mut entry.state, State::Free);
         self.free.push(index(id));

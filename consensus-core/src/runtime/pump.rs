@@ -221,6 +221,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let mut may_sleep = false;
         loop {
             if may_sleep {
+                // Announce the wait before checking for input. Input that arrives after the check
+                // then wakes the pump instead of being missed.
                 self.wakeups.prepare_wait();
                 self.records.reports.set_needed(self.needs_disk());
             }
@@ -415,6 +417,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             Application::Together(_) => false,
             Application::Apart(channel, _) => channel.is_behind(self.options.events_waiting),
         };
+        // Keep reading control messages, so that backpressure does not cause an election.
         if backlog > self.options.disk_backlog || is_behind || self.housekeeping.space.pauses_log {
             return Reads::ControlOnly;
         }
@@ -476,6 +479,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     .handle(now, Input::Request(request), &mut self.effects);
             }
         }
+        // Timers come after messages. After a pause, the protocol then sees the heartbeats that
+        // were waiting before it sees its election timeout.
         while let Some(timer) = self.timers.pop(now) {
             self.protocol
                 .handle(now, Input::Timer(timer), &mut self.effects);
@@ -524,6 +529,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             _ => 0,
         };
         self.inputs = 0;
+        // Control messages use the batch's budget first, so that log traffic cannot starve them.
         for (lane, max) in [
             (&mut self.taken.control, usize::MAX),
             (&mut self.taken.log, log_max),

@@ -51,6 +51,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.outbound.flush(now);
         }
         self.set_timers(now);
+        // The gate has held this release until the records that replace the released ones were
+        // durable.
         if let Some(before) = self.outbound.release.take() {
             invariants::check_release(before, self.gate.durable());
             self.records

@@ -212,6 +212,7 @@ impl<'a> Validator<'a> {
         numbers: &[u64],
         visit: &mut dyn FnMut(&Found),
     ) -> Result<(), OpenError> {
+        // Stay one segment behind, because a segment's end is recorded in its successor's header.
         let mut pending: Option<Loaded> = None;
         for number in numbers {
             let next = match self.load(*number) {
@@ -370,6 +371,8 @@ impl<'a> Validator<'a> {
             return Err(OpenError::OlderCopy { file, why });
         }
         let known = link.standings.iter().map(|s| (s.group, s.last));
+        // A segment is synced before its successor is created, so a defect here is never a torn
+        // write.
         if let Some(stop) = &scan.stop {
             let known = stop.known.iter().copied().chain(known);
             return Err(self.damage(file, stop.offset, stop.flaw, known));
@@ -380,6 +383,8 @@ impl<'a> Validator<'a> {
             );
             return Err(self.damage(file, scan.end, what, known));
         }
+        // The same length with a different checksum: the two segments come from copies of the log
+        // that have diverged.
         if scan.chain != link.chain {
             let why = "the next segment continues another one".to_string();
             let file = file.to_owned();
@@ -480,6 +485,8 @@ impl<'a> Validator<'a> {
 
     fn without_released(mut self) -> Result<Log, OpenError> {
         let oldest = self.log.ledger.oldest();
+        // Every record before the oldest segment must have been released. Otherwise its segment was
+        // lost rather than deleted by the writer.
         for (group, last) in &self.oldest {
             if self.log.ledger.released(*group) <= *last {
                 return Err(OpenError::MissingSegment {

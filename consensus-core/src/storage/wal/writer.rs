@@ -195,6 +195,8 @@ impl Writer {
         let is_shared = self.ledger.lasts().len() > 1;
         let is_crowded = is_shared && self.inbox.backlog() > SYNC_BYTES;
         state.waiting.choose(is_crowded);
+        // The header seals the previous write group: it is written only after that group's sync,
+        // which lets recovery distinguish corruption there from a torn write.
         state.group.start(&state.acknowledged);
         state.written.clear();
         state.released.clear();
@@ -237,6 +239,8 @@ impl Writer {
                 .and_then(|()| self.write());
             match tried {
                 Ok(group) => {
+                    // Unlike a write, a failed sync is never retried. The kernel may have dropped
+                    // the dirty pages, and a second sync would then succeed without them.
                     self.inbox.sync_latency().await;
                     self.sync(group)?;
                     break;
@@ -396,6 +400,8 @@ impl Writer {
         for (group, last) in &state.acknowledged {
             self.completion.durable(*group, *last);
         }
+        // Apply releases only after the sync. Recovery rejects a log that lacks a segment, unless
+        // it finds the release of that segment's records.
         for (group, before) in &state.released {
             if self.ledger.release(*group, *before) {
                 self.inbox.has_reclaimed(*group);
@@ -489,6 +495,8 @@ impl Writer {
             sequence: self.sequence,
             ..self.log_dir.stored
         };
+        // The identity file must name the segment before any record is written to it. Otherwise the
+        // loss of the newest segment would leave a shorter log that looks complete.
         if let Err(trouble) = self.log_dir.activate(&mut segment, stored) {
             self.state.prepared = Some(segment);
             return Err(trouble);
