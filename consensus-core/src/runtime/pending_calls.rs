@@ -48,6 +48,10 @@ impl PendingCalls {
         let index = match self.free.pop() {
             Some(index) => {
                 let entry = &mut self.entries[index as usize];
+                assert!(
+                    matches!(entry.state, State::Free),
+                    "a slot on the free list holds no call"
+                );
                 (entry.accepted, entry.state) = (accepted, state);
                 index
             }

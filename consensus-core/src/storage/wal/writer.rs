@@ -327,6 +327,10 @@ impl Writer {
 
     /// Writes the group in the buffer. It counts only after [`sync`](Self::sync).
     fn write(&mut self) -> Result<UnsyncedGroup, WriteFailure> {
+        assert!(
+            self.state.prepared.is_none(),
+            "a segment must not grow once its successor's header records its end"
+        );
         let segment = &mut self.segment;
         let group =
             self.state
@@ -377,6 +381,7 @@ impl Writer {
                 .map_err(broken("fdatasync", &segment.path)),
         )?;
         self.inbox.synced();
+        assert!(group.end > segment.end, "a write group extends its segment");
         self.ledger.wrote(segment.seed, segment.end..group.end);
         segment.end = group.end;
         self.sequence += 1;
