@@ -335,7 +335,7 @@ fn authority_on_disk_may_overtake_later_writes() {
     let (to, message) = (NodeId(1), Number::Is { it: 3 });
     real.effects.send_early(to, message, Early::Authority(term));
     real.effects.emit_early(4, Early::Authority(term));
-    // Not `batch`, which expects only the records that it wrote itself.
+    // Bypass `batch`, which expects only the records that it wrote itself.
     let mut left = Left::default();
     real.gate.admit(&mut real.effects, &mut left);
     assert_eq!((left.early, left.events), (vec![3], vec![4]));

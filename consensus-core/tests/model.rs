@@ -395,7 +395,7 @@ fn a_panic_is_a_violation_with_a_trace() {
     finds(Fault::Panics, bounds, "no assertion fails");
 }
 
-/// States with more messages are cut off, and the panic comes in the step that leads to one.
+/// States with more messages are pruned, and the panic occurs in a step that leads to such a state.
 #[test]
 fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
     let bounds = Bounds {

@@ -253,7 +253,7 @@ fn a_service_that_executes_retried_calls_twice_is_found() {
     assert_eq!(found(Bug::ForgetsCalls), "linearizability");
 }
 
-/// Its clients still make progress, because they continue after the timeout.
+/// The clients still make progress, because they continue after the timeout.
 #[test]
 fn a_service_that_sometimes_does_not_respond_is_found() {
     assert_eq!(found(Bug::LosesAnswers), "answers");

@@ -135,7 +135,7 @@ fn signal(name: &str, client: &Listening) {
     assert!(kill.status().unwrap().success());
 }
 
-/// Its lease expires without its knowledge, and its stale token gets its later actions rejected.
+/// The holder's lease expires unnoticed, and its later actions are rejected for their stale token.
 #[test]
 fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
     let _alone = alone();

@@ -185,7 +185,7 @@ fn an_unnamed_voter_keeps_its_disk_unless_another_one_is_shown_to_be_later() {
     }
 }
 
-/// A blank node of release 0.1.1 cannot say that it is one.
+/// A node of release 0.1.1 cannot report that its disk is blank.
 #[test]
 fn without_a_membership_the_bootstrap_disk_decides() {
     let admits = |claim| admit(None, PEER, &claim, PeerHistory::new(Some(FIRST), None));

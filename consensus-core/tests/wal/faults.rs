@@ -172,7 +172,8 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
         last += 1;
         put(&mut opened.wal, &reports, last, &payload(last));
     }
-    // The log uses the reserve now, which has room for a short record and none for a long one.
+    // The log now uses the reserve segment, which has space for a short record but not for a long
+    // one.
     let writes = disk.state().faults.writes;
     let long = vec![7; quiet().segment_bytes as usize];
     opened.wal.append(record(last + 1, &long));

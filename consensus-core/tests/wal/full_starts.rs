@@ -91,7 +91,7 @@ fn a_node_starts_on_a_full_disk_that_needs_space_to_create_a_file() {
         segment_bytes: 512 << 10,
         ..quiet()
     };
-    // With the first, the segment comes from the reserve. With the second, it just fits.
+    // In the first case, the segment is taken from the reserve. In the second, it just fits.
     for (free, creation_bytes) in [(0, 700 << 10), (100 << 10, 200 << 10)] {
         let (disk, reports) = (formatted(), Reports::default());
         let mut opened = open_with(&disk, &reports, options).expect("there is room");

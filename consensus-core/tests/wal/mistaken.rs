@@ -263,7 +263,7 @@ fn st_11_a_file_of_another_node_is_rejected() {
     assert!(matches!(&error, OpenError::OlderCopy { .. }), "{error}");
 }
 
-/// ST-12, S5: the right bytes in the wrong place of the same file.
+/// ST-12, S5: the right bytes at the wrong offset of the same file.
 #[test]
 fn st_12_a_misdirected_write_is_found() {
     let image = stopped();
@@ -324,7 +324,7 @@ fn a_missing_file_is_named() {
     assert_eq!(damage(&disk).file, dir().join("identity"));
 }
 
-/// Each record is found in its place. The last one is sealed only by the next write.
+/// Each record is at its reported offset. The last record is sealed only by the next write.
 #[test]
 fn every_record_is_found_at_its_offset() {
     for (image, sealed) in [(crashed(), 2), (stopped(), 3), (segments(small(), 3), 3)] {

@@ -29,7 +29,7 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
     fill(&mut opened, &reports, last + 1..=last + 2);
     let told = reports.now();
     assert_eq!((told.failure, told.undeleted.len()), (None, 1));
-    // It does not prevent a start either.
+    // A file that cannot be deleted does not prevent a start either.
     let killed = disk.state().killed();
     killed.state().faults.keeps_files = true;
     drop(try_open(&killed, &Reports::default()).expect("it starts"));

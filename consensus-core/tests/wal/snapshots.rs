@@ -64,8 +64,8 @@ fn a_snapshot_is_read_as_it_was_kept() {
     assert_eq!(read(&again, 5).unwrap(), chunks(5));
 }
 
-/// RF-82: whichever parts of a file a crash keeps, the snapshot before it is there, and the new one is
-/// complete or missing. Once it was reported, it is complete.
+/// RF-82: whichever parts of a file survive a crash, the previous snapshot is intact, and the new
+/// one is complete or missing. A snapshot that was reported as stored is complete.
 #[test]
 fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     let disk = FaultyDisk::default();

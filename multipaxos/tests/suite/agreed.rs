@@ -116,7 +116,8 @@ fn a_majority_may_be_named() {
     assert_eq!(cluster.told(1), cluster.told(leader));
 }
 
-/// Its heartbeats carry no settings, and it echoes those of others as part of the round.
+/// Heartbeats of release 0.1.0 carry no settings, and such a node echoes its peers' settings as
+/// part of the round number.
 #[test]
 fn a_node_of_the_first_release_takes_part() {
     let mut cluster = Cluster::new(3, one_accepts());

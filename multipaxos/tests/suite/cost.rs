@@ -128,7 +128,7 @@ fn large_commands_cross_slow_links_about_once() {
 }
 
 /// A batch takes many heartbeat rounds on these links, and is chosen before it reaches the slower
-/// follower. Neither the leader nor that follower may take it for lost.
+/// follower. Neither the leader nor that follower may treat it as lost.
 #[test]
 fn batches_cross_saturated_links_about_once() {
     const COMMAND: usize = 16 << 10;

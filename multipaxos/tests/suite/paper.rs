@@ -138,7 +138,7 @@ fn a_hole_is_filled_with_a_no_op() {
     assert_eq!(proposed(&cluster, 2, 3, mine), expected);
 }
 
-/// MP-02: the old leader comes back with its value in the hole, and adopts the no-op.
+/// MP-02: the old leader rejoins with its own value in the hole, and adopts the no-op.
 #[test]
 fn an_old_leader_drops_its_value_in_a_filled_hole() {
     let old = ballot(1, 1);
@@ -395,7 +395,7 @@ fn an_acceptor_never_accepts_below_its_promise() {
     };
     assert!(responses(&cluster, 2).contains(&&rejected));
     assert!(cluster.told(2).is_empty());
-    // Nor does it accept a proposal under a ballot that is not its sender's.
+    // The acceptor also rejects a proposal under a ballot that does not belong to the sender.
     cluster.receive(1, 2, accept(high, run(1, high, &["x"]), 1));
     assert!(cluster.told(2).is_empty());
 }

@@ -268,8 +268,8 @@ fn a_removed_leader_hands_over_and_disrupts_no_node() {
     assert_eq!(commands(&cluster, successors[0]), ["x", "y"]);
 }
 
-/// Its removal takes effect some slots later, and the pending commands need more slots than it has
-/// left.
+/// The leader's removal takes effect some slots later, and the pending commands need more slots
+/// than remain until then.
 #[test]
 fn a_removed_leader_leaves_although_long_batches_wait() {
     let (mut cluster, leader) = settled(3, narrow());

@@ -124,7 +124,7 @@ fn a_log_is_shortened_and_loses_nothing() {
     }
 }
 
-/// The other members are gone, so no node could report their removal.
+/// The other members have stopped, so no node could report their removal.
 #[test]
 fn the_last_member_needs_no_former_one() {
     let options = Options {

@@ -287,7 +287,7 @@ async fn waiting_requests_and_idle_connections_leave_room_for_a_write() {
         assert_eq!(status(&rejected), 503, "{rejected}");
         assert!(rejected.contains("\r\nretry-after: 1\r\n"), "{rejected}");
     }
-    // These take the remaining slots, and never send a request.
+    // These connections take the remaining slots, and never send a request.
     let _idle = [
         TcpStream::connect(server.address).await.unwrap(),
         TcpStream::connect(server.address).await.unwrap(),
@@ -302,7 +302,7 @@ async fn waiting_requests_and_idle_connections_leave_room_for_a_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
     let server = Server::start(CONNECTIONS, WAITERS).await;
-    // As a node of release 0.1.2 writes them, before and after the index is built.
+    // Write the keys as release 0.1.2 does, before and after the index is built.
     for key in ["%7eann", "100%", "x@y", "x%40y"] {
         let put = Command::Put {
             key: key.into(),

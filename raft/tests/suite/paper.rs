@@ -26,7 +26,7 @@ fn a_split_vote_elects_no_leader_in_its_term() {
     ));
 }
 
-/// §3.4: a candidate that hears the leader of its term follows it.
+/// §3.4: a candidate that receives a message from the leader of its term becomes a follower.
 #[test]
 fn a_candidate_that_hears_its_terms_leader_follows() {
     play(&format!(
@@ -89,7 +89,8 @@ fn randomised_timeouts_elect_a_leader() {
     }
 }
 
-/// §4.2.3: a node that hears its leader gives no candidate its vote, and does not even adopt its term.
+/// §4.2.3: a node with a responsive leader grants no vote, and does not even adopt the candidate's
+/// term.
 #[test]
 fn a_follower_that_hears_its_leader_ignores_candidates() {
     play(&format!(
@@ -99,7 +100,7 @@ fn a_follower_that_hears_its_leader_ignores_candidates() {
     ));
 }
 
-/// §6.2: a leader that hears no majority for an election timeout steps down.
+/// §6.2: a leader steps down if no majority responds for an election timeout.
 #[test]
 fn a_leader_without_a_majority_steps_down() {
     play(
@@ -142,7 +143,8 @@ fn a_lease_ends_with_its_share_of_the_timeout() {
     }
 }
 
-/// §3.10: the target is caught up, asked to stand for election, and elected although the others hear their leader.
+/// §3.10: the target is brought up to date, asked to campaign, and elected although the others have
+/// a responsive leader.
 #[test]
 fn leadership_is_handed_over_within_a_term_change() {
     play(

@@ -214,7 +214,8 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
     assert_eq!(node.out.answers, [(call, Answer::Unknown)]);
 }
 
-/// Its accepted calls wait until it hears from the others, and new clients must not wait with them.
+/// The calls that a deposed leader has accepted wait until it reaches its peers. New clients must
+/// not wait behind them.
 #[test]
 fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
     let limits = Limits {

@@ -66,7 +66,8 @@ fn rf08_the_last_term_decides_then_the_length() {
             }
         }
     }
-    // Of 256 pairs, those at least as far in the order of terms and lengths: 136, twice.
+    // In 136 of the 256 pairs, the candidate's log is at least as up to date as the voter's. Each
+    // pair is tried twice.
     assert_eq!(granted, 2 * 136);
 }
 
@@ -332,7 +333,7 @@ fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
     let (mut pairs, mut most) = (0, 0);
     for leader in logs(5) {
         for follower in logs(5) {
-            // Log matching: the same place and term mean the same log up to there.
+            // Log matching: logs with the same term at an index are identical up to that index.
             let agree = |at: usize| leader.get(at) == follower.get(at) && at < leader.len();
             let newest = (0..5).rev().find(|at| agree(*at));
             if newest.is_some_and(|newest| leader[..newest] != follower[..newest]) {

@@ -69,7 +69,8 @@ fn apart_it_takes_five_delays_and_six_messages_each() {
         assert_eq!(bill.writes_answered, 2 * n + 1);
         assert_eq!(bill.messages_known, 5 * n);
         assert_eq!(bill.messages(), 6 * n);
-        // The decision forced, its end lazy; voted, pre-committed and committed, all forced.
+        // The coordinator forces the decision and writes the end record lazily. Each participant
+        // forces its vote, pre-commit and commit.
         let mut expected = vec![(2, 1, 3 * n)];
         expected.resize(bill.counts.len(), (3, 3, 3));
         assert_eq!(counts(&bill), expected);
@@ -109,7 +110,8 @@ fn a_quorum_costs_no_message_more() {
     }
 }
 
-/// A no ends it in the first phase: the coordinator writes nothing, and a participant that voted no writes nothing.
+/// A no vote ends the transaction in the first phase. Neither the coordinator nor the participant
+/// that voted no writes a record.
 #[test]
 fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
     for n in [3, 5, 7] {
@@ -119,7 +121,7 @@ fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
         assert_eq!((counts[0].0, counts[0].1), (0, 0));
         let last = counts[counts.len() - 1];
         assert_eq!((last.0, last.1), (0, 0));
-        // Voted and aborted.
+        // The other participants log a vote and an abort.
         let others = &counts[1..counts.len() - 1];
         assert!(
             others.iter().all(|(_, forced, _)| *forced == 2),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use threephase::{Message, Options, ThreePhase, Timer};
 
 /// Node 3 does not confirm an outcome, so the others retain all later transactions. Node 2 rejects
-/// a transaction that it has no room for, and is sent that outcome too.
+/// a transaction that exceeds its capacity, and is sent that outcome too.
 #[test]
 fn a_full_participant_does_not_grow() {
     let options = Options {

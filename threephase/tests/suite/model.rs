@@ -67,9 +67,8 @@ fn classic_mode_has_one_outcome_while_no_node_is_silent() {
     found.assert_complete("classic", 100, &["aborted"]);
 }
 
-/// Inside them too, with the failures that they are about: a node crashes at any point, its disk
-/// keeps any prefix, and timers fire when nothing else can happen; it comes back at any later
-/// point.
+/// Classic mode within its assumptions: a node crashes at any point, its disk keeps any prefix, and
+/// timers fire only when nothing else can happen. The node restarts at any later point.
 #[test]
 fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
     for (nodes, alarms) in [(2, 3), (3, 3)] {
@@ -85,7 +84,8 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
     }
 }
 
-/// Outside them, TH-04: timers that fire although the others live, and two of them divide it.
+/// TH-04, outside classic mode's assumptions: two timeouts of live nodes are enough for divergent
+/// outcomes.
 #[test]
 fn classic_mode_divides_when_live_nodes_are_suspected() {
     // The coordinator times out on node 2; node 2 on the coordinator, twice.
@@ -132,7 +132,7 @@ mod planted {
         finds(PlantedBug::SilenceIsConsent, Mode::Quorum, 3, CALM);
     }
 
-    /// TH-09: two sites, and the one that comes back decides by its state before the crash.
+    /// TH-09: of two sites, the one that restarts decides from its state before the crash.
     #[test]
     fn a_recovered_site_that_decides_alone_is_found() {
         let options = Options {

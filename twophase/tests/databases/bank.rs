@@ -21,29 +21,28 @@ pub(crate) const IS_PAID: NodeId = NodeId(3);
 pub(crate) trait Database {
     /// The connection string that the example takes.
     fn address(&self) -> String;
-    /// Its process, if it has one.
+    /// The server's process, if it is running.
     fn running(&mut self) -> &mut Running;
-    /// Starts its process.
+    /// Starts the server's process.
     fn spawn(&self) -> Running;
-    /// Whether it accepts connections.
+    /// Whether the server accepts connections.
     async fn serves(&self) -> bool;
     /// The first column of a query's result.
     async fn query(&self, sql: &str) -> Vec<String>;
-    /// How many transactions it holds prepared, of all clients.
+    /// The number of prepared transactions, from all clients.
     async fn prepared(&self) -> usize;
 
-    /// SIGKILL. Its children notice by themselves.
+    /// Sends SIGKILL to the server. Its child processes notice and exit.
     fn kill(&mut self) {
         self.running().kill();
     }
 
-    /// Starts it, after a crash too, and waits until it serves.
+    /// Starts the server, possibly after a crash, and waits until it accepts connections.
     async fn restart(&mut self) {
         *self.running() = self.spawn();
         until("the server serves", async || {
             let serves = self.serves().await;
-            // Processes of the previous run may still be exiting, in which case it gives up
-            // immediately.
+            // The server exits immediately if processes of its previous run still exist.
             if !serves && self.running().has_ended() {
                 *self.running() = self.spawn();
             }
@@ -52,7 +51,7 @@ pub(crate) trait Database {
         .await;
     }
 
-    /// Starts it again if it was killed. Returns whether it was.
+    /// Restarts the server if it was killed. Returns whether it was.
     async fn revive(&mut self) -> bool {
         let ended = self.running().has_ended();
         if ended {
@@ -67,7 +66,7 @@ pub(crate) trait Database {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Victim {
     Node(NodeId),
-    /// The server of that node.
+    /// The database server of this node.
     Server(NodeId),
 }
 
@@ -81,7 +80,7 @@ pub(crate) struct Paid {
 
 pub(crate) struct Bank<P, Q> {
     pub(crate) nodes: Processes,
-    /// How many there are.
+    /// The number of nodes.
     count: u16,
     pub(crate) pays: P,
     pub(crate) is_paid: Q,
@@ -147,7 +146,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         self.run(node, Some(format!("{step}:{process}")));
     }
 
-    /// SIGKILL, now.
+    /// Sends SIGKILL to the victim.
     pub(crate) fn kill(&mut self, victim: Victim) {
         match victim {
             Victim::Node(node) => self.nodes.kill(node),
@@ -190,7 +189,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         }
     }
 
-    /// Waits until nothing is prepared any more. Returns which payments each database has made, and
+    /// Waits until no transaction is prepared. Returns the payments recorded in each database, and
     /// checks them against its balance.
     pub(crate) async fn made(&self) -> [BTreeMap<String, i64>; 2] {
         until("no orphan holds its locks", async || {
@@ -231,7 +230,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         self.revive().await;
         let paying = tokio::task::spawn_blocking(self.payer("food", 10));
         paying.await.unwrap();
-        // Another name, also for a database that compares text without the blanks at its end.
+        // This is a different name, even if the database ignores trailing spaces when it compares
+        // text.
         let paying = tokio::task::spawn_blocking(self.payer("rent ", 250));
         assert!(paying.await.unwrap().by.is_some(), "taken for a repeat");
         let payments = [("rent", 250), ("food", 10), ("rent ", 250)];
@@ -239,8 +239,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         self.audit(&payments.into()).await;
     }
 
-    /// The coordinator and the paid participant reach each step of a payment, and one of them, or the
-    /// server of one of `servers`, is killed there.
+    /// At each step of a payment, kills the coordinator, the payee's participant, or the database
+    /// server of one of `servers`.
     pub(crate) async fn survives_kill_9_at_every_step(mut self, servers: &[NodeId]) {
         let mut steps = Vec::new();
         for step in ["begun", "named", "decided"] {
@@ -259,7 +259,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             let paying = tokio::task::spawn_blocking(self.payer(&name, 10));
             payments.insert(name, 10);
             let mut revived = 0;
-            // Some steps come after the payer has its response.
+            // Some steps run after the client has received its response.
             until(&format!("{node} has {step}"), async || {
                 revived += self.revive().await;
                 (paying.is_finished() && revived > 0).then_some(())
@@ -271,8 +271,9 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         self.audit(&payments).await;
     }
 
-    /// All nodes coordinate together. One is lost when a client has asked it, when it has begun the transaction, and when it has
-    /// decided it. Unless it has a database, it is not there again before the payment is made. In the end one is lost with its disk.
+    /// All nodes replicate the coordinator. Its host is killed after a client's request, after the
+    /// start of the transaction, and after the decision. Unless that host has a database, it stays
+    /// down until the payment is made. Finally, one host is lost with its disk.
     pub(crate) async fn survives_the_loss_of_its_coordinator(self) {
         let command = self.nodes.command(&[]);
         let dir = Path::new(command.get_args().next().unwrap());
@@ -382,7 +383,7 @@ impl Default for Payments {
 }
 
 impl Payments {
-    /// The next that has ended, and its name.
+    /// Waits for the next payment to finish, and returns it with its name.
     pub(crate) async fn next<P: Database, Q: Database>(
         &mut self,
         bank: &Bank<P, Q>,

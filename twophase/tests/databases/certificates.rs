@@ -58,8 +58,8 @@ pub(crate) fn self_sign(dir: &Path, adjust: fn(&mut CertificateParams)) {
     fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
 }
 
-/// Replaces the CA, and gives server and client a certificate of X.509 version 1 from it. `rcgen`
-/// cannot create those; `openssl ca` of OpenSSL 3.0 has.
+/// Replaces the CA, and issues X.509 version 1 certificates to the server and the client. `rcgen`
+/// cannot create these, but `openssl ca` of OpenSSL 3.0 does.
 pub(crate) fn use_version_1(dir: &Path) {
     fs::write(dir.join("ca.pem"), include_str!("version-1/ca.pem")).unwrap();
     for name in ["server", "client"] {

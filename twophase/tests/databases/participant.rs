@@ -21,7 +21,7 @@ impl Wake for Bell {
 
 pub(crate) struct Participant<R> {
     pub(crate) resource: R,
-    /// The proof of its last yes vote.
+    /// The redo data of the last yes vote.
     pub(crate) redo: Bytes,
     bell: Arc<Bell>,
     said: Vec<Request>,
@@ -31,7 +31,7 @@ impl<R: Resource> Participant<R> {
     pub(crate) fn new(mut resource: R) -> Self {
         let bell = Arc::new(Bell(Notify::new()));
         resource.woken_by(Waker::from(Arc::clone(&bell)));
-        // As a node asks it.
+        // Make the same calls as a starting node.
         let _ = (resource.forbids_downgrade(), resource.unsettled());
         Self {
             resource,
@@ -41,7 +41,7 @@ impl<R: Resource> Participant<R> {
         }
     }
 
-    /// Its next request, without those for a checkpoint.
+    /// The resource's next request, skipping checkpoint requests.
     pub(crate) async fn hear(&mut self) -> Request {
         let mut said = loop {
             match self.next().await {
@@ -71,7 +71,7 @@ impl<R: Resource> Participant<R> {
         self.said.remove(0)
     }
 
-    /// The state in its checkpoint request, if any.
+    /// The state in the resource's checkpoint request, if any.
     pub(crate) async fn news(&mut self) -> Bytes {
         let heard = tokio::time::timeout(TIMEOUT, async {
             loop {
@@ -83,7 +83,7 @@ impl<R: Resource> Participant<R> {
         heard.await.expect("it has news")
     }
 
-    /// Whether it sends no request for a while.
+    /// Whether the resource sends no request for a while.
     pub(crate) async fn is_silent(&mut self) -> bool {
         let heard = tokio::time::timeout(Duration::from_millis(1_500), self.hear());
         heard.await.is_err()
@@ -94,7 +94,7 @@ impl<R: Resource> Participant<R> {
     pub(crate) async fn done(&mut self, transaction: Transaction) -> Kept {
         loop {
             match self.hear().await {
-                // It has listed the prepared transactions.
+                // The resource has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Done {
                     transaction: done,
@@ -118,7 +118,7 @@ impl<R: Resource> Participant<R> {
         self.resource.tell(Event::Prepare { transaction, work });
         loop {
             match self.hear().await {
-                // It has listed the prepared transactions.
+                // The resource has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Vote { vote, .. } => return vote,
                 other => panic!("{other:?}"),

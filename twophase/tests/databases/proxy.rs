@@ -16,10 +16,10 @@ use tokio::{
     sync::watch,
 };
 
-/// The fault.
+/// The fault that the proxy injects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fault {
-    /// Everything passes.
+    /// All traffic is forwarded unchanged.
     None,
     /// The server's process is killed once it has prepared, and before the participant receives the
     /// response.
@@ -31,17 +31,19 @@ pub(crate) enum Fault {
     /// The participant receives the response, and nothing after it. The connection does not end:
     /// the server has lost power.
     Stalls,
-    /// The proxy sends the server these bytes right after it, and drops the response to them.
+    /// The proxy sends these bytes to the server right after the prepare statement, and drops the
+    /// response to them.
     Adds(&'static [u8]),
     /// None: the server's warnings arrive as a German PostgreSQL server words them.
     Translates,
-    /// None: a PostgreSQL server takes each client for one that speaks KOI8-R, until it is told otherwise. Behind a pooler too
-    /// it does not know the character set that the client has named when it connected.
+    /// Not a failure: the PostgreSQL server assumes that each client uses KOI8-R until the client
+    /// sets another encoding. Likewise, a server behind a pooler does not see the encoding that the
+    /// client named when it connected.
     Recodes,
 }
 
-/// Listens at `here` for a server that listens at `there`. `preparation`: how one begins. Returns how many
-/// connections there have been.
+/// Listens at `here` and forwards to the server at `there`. `preparation` is the prefix of a
+/// prepare statement. Returns a counter of the accepted connections.
 pub(crate) fn start(
     here: &Path,
     there: PathBuf,
@@ -66,8 +68,8 @@ pub(crate) fn start(
     connections
 }
 
-/// As [`start`], without a fault: every connection ends for the client when the returned value is
-/// set, without the server noticing.
+/// Like [`start`], without a fault. Setting the returned value closes the client's side of every
+/// connection, without the server noticing.
 pub(crate) fn until_cut(here: &Path, there: PathBuf) -> watch::Sender<bool> {
     let listener = UnixListener::bind(here).unwrap();
     let (cut, is_cut) = watch::channel(false);
@@ -90,8 +92,8 @@ pub(crate) fn until_cut(here: &Path, there: PathBuf) -> watch::Sender<bool> {
     cut
 }
 
-/// As [`start`], without a fault: whenever the returned sender is used, the connections of that time carry nothing more,
-/// and do not end. The server's machine has lost power, and another has taken its place.
+/// Like [`start`], without a fault. Each use of the returned sender stalls the open connections
+/// without closing them, as if the server's machine had lost power and been replaced.
 pub(crate) fn until_stalled(here: &Path, there: PathBuf) -> watch::Sender<()> {
     let listener = UnixListener::bind(here).unwrap();
     let (stall, stalls) = watch::channel(());
@@ -112,7 +114,7 @@ pub(crate) fn until_stalled(here: &Path, there: PathBuf) -> watch::Sender<()> {
     stall
 }
 
-/// As [`start`], without a fault: each connection carries something only after this time.
+/// Like [`start`], without a fault. Each connection starts forwarding only after the given delay.
 pub(crate) fn slowly(here: &Path, there: PathBuf, after: Duration) {
     let listener = UnixListener::bind(here).unwrap();
     tokio::spawn(async move {
@@ -129,7 +131,7 @@ pub(crate) fn slowly(here: &Path, there: PathBuf, after: Duration) {
 
 /// The severity of a notice has two fields: `S` for people, in the language of the server, and `V`.
 const SEVERITY: [&[u8]; 2] = [b"SWARNING\0", b"SWARNUNG\0"];
-/// Of the first message of a client.
+/// The encoding parameter in a client's startup message, and its replacement.
 const ENCODING: [&[u8]; 2] = [b"client_encoding\0UTF8\0", b"client_encoding\0KOI8\0"];
 
 fn replace(said: &mut [u8], [from, to]: [&[u8]; 2]) {

@@ -13,7 +13,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// Of the user `nobody`: no server runs as root.
+/// The ID of the user `nobody`, because the servers do not run as root.
 const NOBODY: u32 = 65_534;
 
 fn is_root() -> bool {
@@ -115,7 +115,7 @@ impl Running {
         self.0.as_ref().expect("it runs").id()
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL to the process.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.0.take() {
             let _ = child.kill();
@@ -123,7 +123,7 @@ impl Running {
         }
     }
 
-    /// Sends it a signal, and waits until it exits.
+    /// Sends a signal to the process, and waits until it exits.
     pub(crate) fn end_by(&mut self, signal: &str) {
         if let Some(child) = &mut self.0 {
             let process = child.id().to_string();

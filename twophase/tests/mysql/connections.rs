@@ -11,7 +11,7 @@ use consensus_core::{
 use mysql_async::OptsBuilder;
 use std::{ops::Range, time::Duration};
 
-/// Prepares these concurrently, so that each has its own connection.
+/// Prepares the transactions concurrently, so that each has its own connection.
 async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
     for sequence in sequences.clone() {
         let (transaction, work) = (t(sequence), insert(sequence).into());
@@ -25,14 +25,14 @@ async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
     }
 }
 
-/// While an idle connection is tested, others that need one take the next. If they opened others, each burst of payments would
-/// leave some more, up to the server's limit.
+/// While one idle connection is being tested, other jobs take the next. If they opened new
+/// connections, each burst of payments would add more, up to the server's limit.
 pub(crate) async fn payments_use_the_connections_of_those_before() {
     const CONCURRENT: u64 = 8;
     let server = server().await;
     let mut settings = settings(server.opts());
     settings.connections = 8;
-    // It would list the prepared transactions.
+    // A sweep would list the prepared transactions.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);
@@ -51,12 +51,13 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
     }
     let open = "SELECT count(*) FROM information_schema.processlist WHERE db = 'bank'";
     let open = server.number(open).await;
-    // For the work and for the outcomes, one that has the participant's name, and this test's.
+    // Eight connections for work, eight for outcomes, one that holds the participant's name, and
+    // this test's.
     assert!(open <= 8 + 8 + 1 + 1, "{open} connections");
 }
 
-/// The server's machine has lost power, and another has taken its place. Only the first connection
-/// takes a timeout to fail, however many were idle or hold transactions.
+/// The server's machine has lost power and been replaced. Only the first connection needs a timeout
+/// to fail, however many are idle or hold transactions.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let server = server().await;
     let here = server.socket().with_file_name("link");
@@ -64,7 +65,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let opts = OptsBuilder::from_opts(server.opts());
     let mut settings = settings(opts.socket(here.to_str()).into());
     settings.statement_timeout = Duration::from_secs(4);
-    // A survey would notice it first.
+    // A survey would detect the failure first.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);
@@ -72,7 +73,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     for sequence in 1..4 {
         participant.end(commit(sequence)).await;
     }
-    // From now on its connections are idle.
+    // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
     stall.send(()).unwrap();
     let rejected = words(participant.prepare(5, &insert(5)).await);

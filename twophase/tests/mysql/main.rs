@@ -54,7 +54,7 @@ macro_rules! tests {
     )*};
 }
 
-/// With a server of each kind.
+/// Tests that need both a MySQL and a PostgreSQL server.
 macro_rules! payments {
     ($($test:ident),* $(,)?) => {
         const PAYMENTS: &[&str] = &[$(stringify!($test)),*];

@@ -171,7 +171,7 @@ async fn switch_over(old: &Server, new: &Server, link: &Path) {
 /// administrator's role could still write to the old one.
 pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     let (old, new, link, opts) = switchable().await;
-    // As replication would have it.
+    // Create the marker table on the new server, as replication would.
     drop(Participant::start(new.opts()).await);
     let mut settings = settings(opts);
     settings.sweep = Duration::from_millis(50);
@@ -185,7 +185,7 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
             let event = Event::Prepare { transaction, work };
             participant.resource.tell(event);
             let vote = loop {
-                // Outcomes of earlier ones come in between.
+                // Outcomes of earlier transactions are interleaved with the votes.
                 if let Request::Vote { vote, .. } = participant.hear().await {
                     break vote;
                 }
@@ -201,7 +201,7 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
         (new.number("SELECT count(*) FROM t").await > 0).then_some(())
     })
     .await;
-    // Each is there, or listed.
+    // Each transaction is either in the database or listed as unsettled.
     let watch = participant.resource.watch();
     until("nothing is forgotten", async || {
         let there = new.query("SELECT id FROM t").await;
@@ -229,7 +229,7 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
     assert_eq!(participant.found().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
 
-    // As replication would have it.
+    // Create the marker table on the new server, as replication would.
     drop(Participant::start(new.opts()).await);
     let listed: Vec<(i64, i64, i64, String)> =
         old.connection().await.query("XA RECOVER").await.unwrap();
@@ -246,7 +246,7 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
     }
     replication.disconnect().await.unwrap();
     switch_over(&old, &new, &link).await;
-    // From now on its connections are idle.
+    // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
     participant.end(commit(1)).await;
     assert_eq!(new.number("SELECT count(*) FROM t").await, 1);
@@ -332,8 +332,8 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     assert_eq!(participant.resource.unsettled(), []);
 }
 
-/// The server does not notice that a participant's machine is gone, with connections that hold
-/// transactions. The participant that replaces it finishes them.
+/// The server does not notice the loss of a participant's machine whose connections hold
+/// transactions. The replacement participant finishes them.
 pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
     let server = server().await;
     let here = server.socket().with_file_name("link");
@@ -346,7 +346,7 @@ pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
     settings.database = opts.socket(here.to_str()).into();
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);
-    // Also if the work would let its connection be idle for hours.
+    // This holds even if the work raises the connection's idle timeout to hours.
     let work = format!("SET SESSION wait_timeout = 28800; {}", insert(1));
     assert_eq!(participant.prepare(1, &work).await, YES);
     cut.send(true).unwrap();
@@ -369,7 +369,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
-    // As long as it runs, its connections hold their prepared transactions.
+    // While the participant runs, its connections hold their prepared transactions.
     drop(participant);
     let mut operator = server.connection().await;
     let listed: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
@@ -429,8 +429,8 @@ pub(crate) async fn more_transactions_are_in_doubt_than_there_are_connections() 
     assert_eq!(server.number("SELECT count(*) FROM t").await, 6);
 }
 
-/// With a binary log, which every `XA PREPARE` and `XA COMMIT` goes through: whatever was voted yes is
-/// still there after `kill -9`, and whatever was done is done.
+/// With a binary log, which records every `XA PREPARE` and `XA COMMIT`: transactions with a yes
+/// vote and confirmed outcomes both survive `kill -9`.
 pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     let mut server = server().await;
     server

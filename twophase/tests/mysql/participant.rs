@@ -50,12 +50,12 @@ impl Participant {
     }
 }
 
-/// With a table `t`.
+/// Starts a server with a table `t`.
 pub(crate) async fn server() -> Server {
     server_with(&[]).await
 }
 
-/// With these options too.
+/// Like [`server`], with additional options.
 pub(crate) async fn server_with(options: &[&str]) -> Server {
     let server = Server::start(options).await;
     let make = "CREATE TABLE bank.t (id int PRIMARY KEY, value int NOT NULL DEFAULT 0)";

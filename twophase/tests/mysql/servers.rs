@@ -8,8 +8,8 @@ use crate::databases::{
 use mysql_async::{Conn, Opts, Row, prelude::Queryable as _};
 use std::{path::PathBuf, process::Command, sync::Arc};
 
-/// The server and the program that makes its first tables, wherever this system has them. If the environment
-/// names a MySQL server in `MYSQLD`, that is used, which makes its tables itself.
+/// Locates the server and the program that creates its system tables. A MySQL server named by
+/// `MYSQLD` takes precedence, and creates those tables itself.
 pub(crate) fn programs() -> Option<(PathBuf, Option<PathBuf>)> {
     if let Some(mysqld) = std::env::var_os("MYSQLD") {
         return Some((mysqld.into(), None));
@@ -63,7 +63,7 @@ fn owned(options: &[&str]) -> Vec<String> {
 }
 
 impl Server {
-    /// A new server, started with these options beside its own.
+    /// Starts a new server with these options in addition to the defaults.
     pub(crate) async fn start(options: &[&str]) -> Self {
         Self::start_on(None, options).await
     }
@@ -102,7 +102,7 @@ impl Server {
         self.directory.path().join("socket")
     }
 
-    /// With other options from now on.
+    /// Restarts the server with different options.
     pub(crate) async fn restart_with(&mut self, options: &[&str]) {
         self.kill();
         self.options = owned(options);
@@ -167,7 +167,7 @@ impl Server {
         self.connect("bank").await.unwrap()
     }
 
-    /// A statement of an administrator.
+    /// Executes a statement as the administrator.
     pub(crate) async fn run(&self, sql: &str) {
         let mut connection = self.connect("").await.unwrap();
         connection.query_drop(sql).await.unwrap();

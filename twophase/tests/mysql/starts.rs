@@ -40,7 +40,7 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
     assert_eq!(Participant::start(server.opts()).await.found().await, []);
 }
 
-/// It is made while the participant runs.
+/// The table is created while the participant is running.
 pub(crate) async fn a_table_without_transactions_stops_new_work() {
     let server = server().await;
     let mut settings = settings(server.opts());
@@ -91,7 +91,7 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
     .await;
 }
 
-/// Its locks last as long as its statement, and surveys look at all tables.
+/// The new table is locked for as long as the statement runs, and surveys inspect all tables.
 pub(crate) async fn a_table_that_is_being_created_delays_no_work() {
     let server = server().await;
     let mut settings = settings(server.opts());
@@ -107,7 +107,7 @@ pub(crate) async fn a_table_that_is_being_created_delays_no_work() {
         (server.number(making).await > 0).then_some(())
     })
     .await;
-    // There are surveys meanwhile.
+    // Surveys run during this wait.
     assert!(participant.is_silent().await);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
@@ -176,7 +176,7 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     assert_eq!(left, [t(3)]);
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     assert_eq!(server.prepared().await, 2);
-    // Decided while the server is away: done when it is back.
+    // An outcome that arrives while the server is down is applied after its restart.
     server.kill();
     participant.resource.tell(commit(3));
     server.restart().await;
@@ -234,7 +234,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let rejected = words(two.prepare(2, &insert(2)).await);
     assert!(rejected.contains("node 2 of this cluster"), "{rejected}");
     assert!(two.is_silent().await);
-    // As after a restart: now it is this one's.
+    // The second participant takes over the name, as it would after a restart.
     drop(one);
     assert_eq!(two.found().await, [t(1)]);
     two.end(commit(1)).await;

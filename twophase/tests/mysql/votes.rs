@@ -29,7 +29,7 @@ pub(crate) async fn work_is_voted_as_it_ends() {
 
     assert_eq!(participant.prepare(2, &insert(2)).await, YES);
     participant.end(abort(2)).await;
-    // Prepared, to keep the locks of its rows.
+    // The transaction is prepared, so that it keeps its row locks.
     assert_eq!(participant.prepare(3, "SELECT * FROM t").await, YES);
     participant.end(commit(3)).await;
     let twice = words(participant.prepare(4, &insert(1)).await);
@@ -77,7 +77,7 @@ pub(crate) async fn work_leaves_nothing_behind() {
         true => leaves.into(),
         false => format!("{leaves}; CREATE TEMPORARY TABLE bank.t (id int, value int)"),
     };
-    // As work that only reads, and as work that changes a row.
+    // Test both read-only work and work that changes a row.
     assert_eq!(participant.prepare(1, &leaves).await, Vote::ReadOnly);
     let strict = "INSERT INTO t (id, value) \
                   SELECT 1, @left IS NULL AND @@sql_mode <> '' AND @@innodb_lock_wait_timeout = 1 \
@@ -105,7 +105,7 @@ pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
         .query_drop("SET innodb_lock_wait_timeout = 1")
         .await
         .unwrap();
-    // Also of work that only reads, such as a total over several databases.
+    // This also applies to read-only work, such as a total over several databases.
     for (sequence, work) in (1..).zip([
         "SELECT value FROM t WHERE id = 1; UPDATE t SET value = 1 WHERE id = 2",
         "SELECT value FROM t WHERE id = 1",
@@ -254,7 +254,7 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
         change(2),
         insert(3)
     );
-    // Not from innodb_trx: the server renews that table only when no client has read it for 0.1 s.
+    // Avoid innodb_trx: the server refreshes that table only when no client has read it for 0.1 s.
     let waits = "SELECT variable_value FROM /*M! information_schema.global_status */ \
                  /*!80000 performance_schema.global_status */ \
                  WHERE variable_name = 'innodb_row_lock_current_waits'";

@@ -63,7 +63,7 @@ impl Pair {
     /// The primary is lost with its disk.
     async fn fail_over(&mut self) {
         if !self.is_synchronous {
-            // It lags by the payments made in this time.
+            // The standby misses the payments made during this pause.
             self.standby.kill();
             sleep(Duration::from_millis(300)).await;
         }
@@ -76,7 +76,8 @@ impl Pair {
 }
 
 impl Database for Pair {
-    /// Whichever of the two can write: the example itself connects to it too, to make its tables.
+    /// A connection string that selects the writable server. The example also uses it to create its
+    /// tables.
     fn address(&self) -> String {
         let mut directories = [self.primary.socket(), self.standby.socket()];
         directories.sort();
@@ -186,7 +187,7 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
     pair.query("CREATE TABLE t (id int)").await;
     let (slow, name) = (pair.primary.socket().join("slow"), ".s.PGSQL.5432");
     std::fs::create_dir(&slow).unwrap();
-    // Of two servers, the second is asked after a quarter of it.
+    // With two servers, the second is tried after a quarter of this timeout.
     let statement_timeout = Duration::from_secs(12);
     let there = pair.primary.socket().join(name);
     proxy::slowly(&slow.join(name), there, statement_timeout / 3);
@@ -205,8 +206,8 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
     assert_eq!(votes, (YES, YES));
 }
 
-/// Its system has started it again before an administrator has made it a standby of the new one, and the address names it
-/// first.
+/// The old primary restarts before an administrator has made it a standby of the new one, and the
+/// connection string lists it first.
 pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     let Pair {
         primary: mut old,
@@ -229,12 +230,12 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     .await;
     old.kill();
     new.query("SELECT pg_promote()").await;
-    // All that a restart will know of it.
+    // A restarted participant knows only this checkpoint.
     let state = participant.news().await;
     assert!(String::from_utf8_lossy(&state).contains(" 00000002 "));
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     old.restart().await;
-    // All of its connections but the one that has its name.
+    // Terminate all of the participant's connections except the one that holds its name.
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                WHERE backend_type = 'client backend' AND application_name = '' AND pid <> pg_backend_pid()";
     assert!(new.number(end).await > 0);
@@ -247,7 +248,8 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     let state = participant.resource.checkpoint();
     drop(participant);
 
-    // While the new one restarts, nothing is concluded from transactions that the old one lacks.
+    // While the new primary restarts, the participant concludes nothing from transactions that the
+    // old primary lacks.
     new.kill();
     let mut participant = Participant::start_with(settings).await;
     participant.found().await;
@@ -283,7 +285,8 @@ pub(crate) async fn a_warning_of_something_else_delays_no_commit() {
     participant.found().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
-    // As its log repeats it: the server does not know it any more, and its row proves it.
+    // Replay the commit as the log would. The transaction is no longer prepared, and its marker row
+    // proves the commit.
     let done = timeout(TIMEOUT, participant.end(commit(1)));
     done.await.expect("it is confirmed");
 }
@@ -293,7 +296,7 @@ pub(crate) async fn a_lost_machine_among_several_stops_no_start() {
     one_of_two_is_silent(1).await;
 }
 
-/// For a process that is stopped, its system accepts connections.
+/// The kernel still accepts connections for a stopped process.
 pub(crate) async fn a_stopped_server_among_several_stops_no_start() {
     one_of_two_is_silent(1_024).await;
 }
@@ -326,7 +329,8 @@ async fn one_of_two_is_silent(room: u32) {
     assert!(failure.contains("in recovery"), "{failure}");
     drop(participant);
 
-    // It is asked first for each new connection, and the address lets it be silent for longer than work waits.
+    // The silent host is tried first for each new connection, and the connection string allows it a
+    // longer timeout than the work has.
     standby.query("SELECT pg_promote()").await;
     let config = format!(
         "host=127.0.0.1,{} port={},5432 user=bank dbname=postgres connect_timeout=10",
@@ -351,7 +355,8 @@ fn until_stalled(server: &Server) -> (watch::Sender<()>, Settings) {
     (stall, settings)
 }
 
-/// If the server then loses power, the next survey has to look for it in the server that takes its place.
+/// If the server then loses power, the next survey must check for the commit on the replacement
+/// server.
 pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let server = Server::with_table().await;
     let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
@@ -379,23 +384,23 @@ pub(crate) async fn a_survey_of_a_lost_server_leaves_time_to_work() {
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     stall.send(()).unwrap();
-    // Longer than it takes until the next survey.
+    // Wait longer than the survey interval.
     assert!(participant.is_silent().await && participant.is_silent().await);
     assert_eq!(participant.prepare(2, INSERT).await, YES);
 }
 
-/// The server's machine has lost power, and another has taken its place. Only the first connection
-/// takes a timeout to fail, however many were idle.
+/// The server's machine has lost power and been replaced. Only the first connection needs a timeout
+/// to fail, however many are idle.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let server = Server::with_table().await;
     let (stall, mut settings) = until_stalled(&server);
     settings.lock_timeout = Duration::from_secs(4);
     settings.statement_timeout = Duration::from_secs(4);
-    // A survey would notice it first.
+    // A survey would detect the failure first.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
     participant.found().await;
-    // So that each has a connection of its own.
+    // Force each transaction onto a separate connection.
     let (client, connection) = server.config().connect(NoTls).await.unwrap();
     tokio::spawn(connection);
     client.batch_execute("BEGIN; LOCK t").await.unwrap();
@@ -417,7 +422,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     assert_eq!(participant.prepare(5, INSERT).await, YES);
 }
 
-/// `PAYMENTS` are made, 60 unless it is set, with a fault at each tenth.
+/// Makes `PAYMENTS` payments, 60 by default, and injects a fault at every tenth.
 pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     let mut bank = Bank::open(Pair::start(true).await, Pair::start(false).await);
     let mut paying = Payments::default();

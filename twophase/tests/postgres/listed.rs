@@ -87,8 +87,8 @@ fn encode(saved: &Saved) -> Bytes {
     state.into()
 }
 
-/// A participant remembers some thousand commits. A lost one among them is listed also when newer ones have taken its place.
-/// If it was the oldest, there may be more.
+/// A participant remembers a few thousand commits. A lost commit stays listed after newer ones have
+/// evicted it. If it was the oldest, more may have been lost.
 pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     let server = server_with_role().await;
     for (lost, forgotten, why) in [
@@ -99,7 +99,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         participant.found().await;
         let last = lost + MANY - 1;
         let saved = Saved::Commits {
-            // Of another server.
+            // The history of a different server.
             history: format!("9{}", history(&mut participant)),
             order: (lost..=last).map(t).collect(),
             forgotten,
@@ -131,8 +131,8 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     }
 }
 
-/// The participant has forgotten its oldest commits, and its last checkpoint has them still: its
-/// restart brings them back, and a restart of the database makes it check them again.
+/// The participant has forgotten its oldest commits, but its last checkpoint still has them. Its
+/// restart restores them, and a restart of the database makes it check them again.
 pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
@@ -172,7 +172,7 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
 pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     let mut server = server_with_role().await;
     let mut unhurried = settings(&server, "app");
-    // The next survey is the one that is asked for below.
+    // No survey runs until the one requested below.
     unhurried.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(unhurried).await;
     participant.found().await;
@@ -210,7 +210,8 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     assert_eq!(listed(&participant), []);
 }
 
-/// A server deletes the status of old numbers. An operator who was told to do such a transaction again would do it twice.
+/// A server discards the status of old transaction IDs. Advising the operator to redo such a
+/// transaction would execute it twice.
 pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     let server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "app")).await;
@@ -286,7 +287,8 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     assert_eq!(listed(&participant), []);
 }
 
-/// An administrator has rolled it back, and its work is undone in the other databases instead of being done again here.
+/// An administrator has rolled the transaction back, and its work is undone in the other databases
+/// instead of being redone here.
 pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     let server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
@@ -317,7 +319,7 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
 /// in the database.
 async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -> Participant {
     let mut unhurried = settings(server, role);
-    // It looks once at its start, and once when it has its state.
+    // The participant surveys once at startup, and once when its state is restored.
     unhurried.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(unhurried.clone()).await;
     participant.found().await;
@@ -344,7 +346,8 @@ async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -
     participant
 }
 
-/// Its outcome in the database is unknown, so the operator is not told to redo its work.
+/// The transaction's outcome in the database is unknown, so the operator is not advised to redo its
+/// work.
 pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
@@ -359,7 +362,8 @@ pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     }
 }
 
-/// An operator's settlement is done only if an administrator has ended it in that way: otherwise its work is missing.
+/// A settlement completes only if an administrator has ended the transaction with the same outcome.
+/// Otherwise its work would be missing.
 pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {

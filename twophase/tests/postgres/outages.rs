@@ -27,7 +27,7 @@ use twophase::postgres::{Discrepancy, Settings};
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
-/// As an administrator does it for the role `app`.
+/// The statements with which an administrator creates the marker table for the role `app`.
 const MAKE_MARKERS: &str = "CREATE TABLE atomic_commit_outcome \
      (name text PRIMARY KEY, decided timestamptz NOT NULL DEFAULT clock_timestamp())";
 const GRANT_MARKERS: &str = "GRANT SELECT, INSERT, DELETE ON atomic_commit_outcome TO app";
@@ -105,7 +105,7 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     participant.done(t(1)).await;
 }
 
-/// Work that got its connection late would be cut off before its end, and all after it too.
+/// Work that got its connection late would time out, and so would all work queued behind it.
 pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
@@ -157,13 +157,13 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
         let rejected = words(vote);
         assert!(rejected.contains("start_as"), "{rejected}");
     }
-    // Each try has a connection of its own; some are those of surveys.
+    // Each attempt opens a connection, and so do the surveys.
     let tries = connections.load(SeqCst) - before;
     assert!(tries < 5, "{tries} tries for ten transactions");
 }
 
-/// Behind a pooler, the server does not notice that a participant's machine is gone, and keeps the
-/// connection that holds its name.
+/// Behind a pooler, the server does not notice the loss of a participant's machine, and keeps the
+/// connection that holds the participant's name.
 pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let server = Server::start(8).await;
     if server.number("SHOW server_version_num").await < 140_000 {
@@ -190,7 +190,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let mut participant = Participant::start_with(settings).await;
     let found = tokio::time::timeout(TIMEOUT, async {
         loop {
-            // Nothing, as long as another has its name.
+            // The participant reports nothing while another connection holds its name.
             let found = participant.found().await;
             if !found.is_empty() {
                 return found;
@@ -201,7 +201,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     participant.end(commit(1)).await;
 }
 
-/// The process before it ends a moment after the start: then nothing fails any more.
+/// The previous process exits shortly after the start, which ends the failure.
 pub(crate) async fn a_failure_that_is_over_is_not_reported() {
     let server = Server::start(8).await;
     let one = Participant::start(server.config()).await;
@@ -227,7 +227,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     assert_ne!(participant.redo, "row", "there is a table already");
     participant.end(commit(1)).await;
     let state = participant.resource.checkpoint();
-    // Its outcome arrives only later.
+    // The outcome of this transaction arrives later.
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (t(2), participant.redo.clone());
     drop(participant);
@@ -250,7 +250,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     assert_eq!(rows.len(), 1);
 }
 
-/// As before, and the participant keeps running.
+/// Like the previous test, but the participant keeps running.
 pub(crate) async fn a_running_participant_notices_its_table() {
     let server = crate::listed::server_with_role().await;
     let mut config = server.config();
@@ -272,7 +272,7 @@ pub(crate) async fn a_running_participant_notices_its_table() {
         (server.number(&marked(1)).await > 0).then_some(())
     })
     .await;
-    // Prepared before there was a table, and after it.
+    // One transaction is prepared before the table exists, and one after.
     let (transaction, redo) = (t(2), participant.redo.clone());
     participant.end(Event::Commit { transaction, redo }).await;
     assert_eq!(participant.prepare(3, INSERT).await, YES);
@@ -291,8 +291,8 @@ impl Wake for Panics {
     }
 }
 
-/// Otherwise it would look healthy and never respond. The survey interval and the number of
-/// connections may have their largest values.
+/// Otherwise the participant would appear healthy and never respond. The survey interval and the
+/// number of connections may have their largest values.
 pub(crate) async fn a_participant_that_has_panicked_reports_it() {
     let server = Server::with_table().await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
@@ -310,8 +310,8 @@ pub(crate) async fn a_participant_that_has_panicked_reports_it() {
     assert!(failure.contains("panic"), "{failure}");
 }
 
-/// The role has lost its rights on the table, or does not search its schema any more: every commit would seem to be
-/// missing, and would be done again.
+/// The role has lost its privileges on the table, or the schema has left its search path. Every
+/// commit would appear to be missing, and would be redone.
 pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
     let server = Server::start(8).await;
     server
@@ -448,7 +448,7 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     let redo = String::from_utf8(redo.to_vec()).unwrap();
     let number: i64 = redo.split(' ').next().unwrap().parse().unwrap();
     while server.number(take_number).await <= number {}
-    // It is tried again after each survey.
+    // The participant retries after each survey.
     assert!(participant.is_silent().await);
     assert_eq!(participant.resource.unsettled(), [transaction]);
 }

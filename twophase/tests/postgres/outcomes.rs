@@ -56,7 +56,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     assert!(two.is_silent().await);
     let failure = two.resource.watch().failure().unwrap();
     assert!(failure.contains("start_as"), "{failure}");
-    // As after a restart: now it is this one's.
+    // The second participant takes over the name, as it would after a restart.
     drop(one);
     assert_eq!(two.found().await, [t(1)]);
     two.end(commit(1)).await;
@@ -100,7 +100,7 @@ pub(crate) async fn nothing_counts_before_the_standby_has_it() {
     counts_only_with_its_standby(server, config).await;
 }
 
-/// As before, at a server that does not speak English.
+/// Like the previous test, with a server whose messages are not in English.
 pub(crate) async fn a_translated_warning_is_understood() {
     let server = Server::start(8).await;
     let config = past(Fault::Translates, &server);
@@ -180,7 +180,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
             (is_listed || failure.contains("synchronous replication")).then_some(())
         })
         .await;
-        // Meanwhile it is tried again.
+        // The participant retries during this wait.
         assert!(participant.is_silent().await);
         assert_eq!(watch.unsettled(), [], "{role}");
         server
@@ -191,8 +191,8 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
     }
 }
 
-/// It has no row, and the server waits for a standby when it or the participant ends: the response
-/// to the commit is lost.
+/// The transaction has no marker row. The server or the participant stops while the server waits
+/// for a standby, so the response to the commit is lost.
 pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_restart() {
     for ends in ["server", "participant"] {
         let mut server = Server::with_table().await;
@@ -227,7 +227,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
             drop(participant);
             participant = Participant::start_with(settings).await;
             participant.found().await;
-            // Its log repeats it.
+            // The participant's log replays the commit.
             participant.resource.tell(commit(1));
         }
         assert!(participant.is_silent().await);
@@ -240,7 +240,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
     }
 }
 
-/// Its row waits behind a statement that waits for a transaction in doubt.
+/// The insert of the marker row queues behind a statement that waits for an in-doubt transaction.
 pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
@@ -355,7 +355,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     }
     participant.end(commit(1)).await;
     let state = participant.resource.checkpoint();
-    // Its log repeats this one.
+    // The participant's log replays this commit.
     participant.end(commit(2)).await;
     drop(participant);
     let prepared = server.query("SELECT gid FROM pg_prepared_xacts").await;
@@ -407,7 +407,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     }
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found().await, [t(1), t(2)]);
-    // Its log repeats a third, which it had committed: that has left no proof.
+    // The log replays a third transaction, whose commit left no proof.
     participant.end(commit(3)).await;
     assert_eq!(participant.resource.watch().taken_over(), [t(3)]);
     participant.end(commit(1)).await;
@@ -419,10 +419,10 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
 
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found().await, []);
-    // Its log replays the outcomes that no checkpoint covers.
+    // The participant's log replays the outcomes that no checkpoint covers.
     participant.end(commit(1)).await;
     participant.end(commit(3)).await;
-    // From now on there is a proof of everything.
+    // From now on, every commit has a proof.
     participant.resource.tell(commit(4));
     assert_eq!(
         unsettled(&participant).await,
@@ -430,8 +430,8 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     );
 }
 
-/// Its log has a yes without an outcome, and the database nothing prepared. It has committed that, and was killed before its
-/// log said so; or the work had only read.
+/// The log has a yes vote without an outcome, and nothing is prepared in the database. Either the
+/// participant committed and was killed before logging the commit, or the work was read-only.
 pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_asked_for_again() {
     let server = Server::with_table().await;
     let recovered = |sequence| {

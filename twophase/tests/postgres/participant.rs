@@ -36,7 +36,7 @@ pub(crate) fn past(fault: Fault, server: &Server) -> Config {
     past_counted(fault, server).0
 }
 
-/// The address of a proxy that does nothing, and how many connections it has got.
+/// The address of a fault-free proxy, and a counter of its connections.
 pub(crate) fn counted(server: &Server) -> (Config, Arc<AtomicU32>) {
     past_counted(Fault::None, server)
 }
@@ -51,7 +51,7 @@ fn past_counted(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
 }
 
 impl Participant {
-    /// The only one of its cluster in this database.
+    /// Starts the cluster's only participant in this database.
     pub(crate) async fn start(config: Config) -> Self {
         Self::start_with(Settings::new(config, ClusterId(7))).await
     }

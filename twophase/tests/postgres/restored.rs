@@ -107,8 +107,8 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
     }
 }
 
-/// A database that is moved to another server has another number there, which is part of the names of a
-/// participant without a node.
+/// A database that is moved to another server gets a new OID, which is part of the transaction
+/// names of a participant without a node ID.
 pub(crate) async fn a_moved_database_keeps_its_commits() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
@@ -140,7 +140,7 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     config.dbname("moved");
     let mut participant = Participant::start(config).await;
     assert_eq!(participant.found().await, []);
-    // Its log repeats the last commits.
+    // The participant's log replays the last commits.
     participant.end(commit(1)).await;
     participant.resource.tell(commit(3));
     assert_eq!(

@@ -156,7 +156,7 @@ impl Server {
         self.config_at(self.socket())
     }
 
-    /// Through a socket elsewhere.
+    /// The configuration for connecting through a socket in `directory`.
     pub(crate) fn config_at(&self, directory: &Path) -> Config {
         let mut config: Config = address(directory).parse().unwrap();
         if let Some(port) = self.tls_port {
@@ -175,7 +175,8 @@ impl Server {
     pub(crate) async fn set(&self, sql: &str) {
         self.query(sql).await;
         self.query("SELECT pg_reload_conf()").await;
-        // Each of its processes reads them by itself, and no query shows when the last one has.
+        // Each server process reloads the settings separately, and no query shows when the last has
+        // done so.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 
@@ -185,14 +186,14 @@ impl Server {
         self.running.end_by("-QUIT");
     }
 
-    /// Stops it, and keeps a copy of its files, as a backup or a standby that lags would.
+    /// Stops the server and copies its files, like a backup or a lagging standby.
     pub(crate) fn save(&mut self) {
         self.crash();
         let saved = self.directory.path().join("saved");
         self.directory.copy(&self.directory.data(), &saved);
     }
 
-    /// Stops it, and restores the copy.
+    /// Stops the server and restores the copy.
     pub(crate) fn restore(&mut self) {
         self.crash();
         fs::remove_dir_all(self.directory.data()).unwrap();

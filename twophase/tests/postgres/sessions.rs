@@ -11,7 +11,8 @@ use consensus_core::{
 };
 use twophase::postgres::Settings;
 
-/// One connection for all work, so that each transaction has that of the one before.
+/// Starts a participant with one connection, so that each transaction reuses the session of the
+/// previous one.
 async fn participant(server: &Server) -> Participant {
     let mut settings = Settings::new(server.config(), consensus_core::ClusterId(7));
     settings.connections = 1;
@@ -160,8 +161,8 @@ pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     assert_eq!(server.query(names).await, ["c3a9", "c3a9"]);
 }
 
-/// It runs at the end of the work. The server warns in the same way of a standby that lacks the
-/// prepared transaction.
+/// The trigger runs at the end of the work. The server sends the same kind of warning when a
+/// standby lacks the prepared transaction.
 pub(crate) async fn a_warning_of_a_deferred_trigger_rejects_nothing() {
     let server = Server::with_table().await;
     server

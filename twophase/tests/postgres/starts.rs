@@ -26,14 +26,15 @@ fn service<R: Resource>(resource: R) -> ExternalService<R> {
     ExternalService::new(None, resource, 64, 64)
 }
 
-/// As a node does.
+/// Starts the service as a node does.
 fn begin(mut service: impl Service<TwoPhase>) {
     service.woken_by(Waker::noop().clone());
     service.event(Time::ZERO, abort(1), &mut Outbox::default());
 }
 
-/// It compiles, but lacks the trait's newer methods, so transactions that the database loses would
-/// not be listed. A service of that release passes on everything that the database needs.
+/// A wrapper written for release 0.1.0 compiles, but lacks the trait's newer methods, so
+/// transactions that the database loses would not be listed. A service of that release forwards
+/// everything that the database needs.
 pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     let server = Server::with_table().await;
     let start = async |cluster| {
@@ -46,7 +47,7 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
     begin(service(direct));
     begin(Stepping::new(service(in_service), Steps::default()));
     begin(service(Stepping::new(in_resource, Steps::default())));
-    // It is not reported as a failure, because a program may wait until there is none.
+    // The wrapper is not reported as a failure, because a program may wait until there is none.
     assert!(watches.iter().all(|watch| watch.failure().is_none()));
     let [direct, in_service, in_resource] = watches.map(|watch| watch.advice());
     assert_eq!((direct, in_service), (None, None));
@@ -76,7 +77,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     participant.end(commit(1)).await;
     let state = participant.resource.checkpoint();
     drop(participant);
-    // So that all commits are looked for.
+    // Restart the server, so that the participant checks all commits.
     server.kill();
     server.restart().await;
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -98,7 +99,8 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     participant.done(transaction).await;
 }
 
-/// By `start` it would find nothing that it has prepared as its node, and miss all that it has committed.
+/// With `start`, the participant would find none of the transactions that it prepared under its
+/// node's name, and all its commits would appear to be missing.
 pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
@@ -110,7 +112,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     let again = Event::Commit { transaction, redo };
     let mut state = participant.resource.checkpoint();
     drop(participant);
-    // So that all commits are looked for.
+    // Restart the server, so that the participant checks all commits.
     server.kill();
     server.restart().await;
 

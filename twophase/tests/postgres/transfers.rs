@@ -37,8 +37,8 @@ pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
     bank().await.conserves_payments().await;
 }
 
-/// It would not find their prepared transactions. Release 0.1.0 opens a log only if its identity
-/// file has version 1, at byte 12.
+/// Release 0.1.0 would not find these participants' prepared transactions. It opens a log only if
+/// the identity file has version 1, at byte 12.
 pub(crate) async fn the_first_release_rejects_the_directories_of_participants() {
     let bank = bank().await;
     let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
@@ -71,7 +71,7 @@ pub(crate) async fn slow_work_is_committed() {
 /// The node may wait for its database indefinitely, so it must report the problem.
 pub(crate) async fn a_node_reports_the_error_of_its_database() {
     let bank = bank().await;
-    // Then the directory is complete.
+    // After one payment, the directory is fully initialized.
     pay(&bank, "rent").await.unwrap();
     bank.nodes.kill(PAYS);
     let address = bank.pays.address();
@@ -104,7 +104,8 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
         let has_ended = bank.nodes.has_ended(COORDINATOR);
         let prepared = (bank.pays.prepared().await, bank.is_paid.prepared().await);
         if has_ended && prepared == (0, 0) {
-            // It dies before any participant hears of a decision. The first may be an abort, while the nodes connect.
+            // The coordinator dies before any participant receives a decision. The first decision
+            // may be an abort, while the nodes are connecting.
             bank.kill(Victim::Node(COORDINATOR));
             bank.run(COORDINATOR, Some("decided:0".to_owned()));
         }

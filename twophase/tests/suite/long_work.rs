@@ -77,8 +77,8 @@ fn outcomes(c: &Cluster) -> Vec<Outcome> {
     outcomes.collect()
 }
 
-/// The work of each transaction takes a second on the wire. Copies of it would hold up the next one, until none is committed
-/// any more.
+/// Each transaction's work takes a second to transmit. Retransmissions would delay the next
+/// transaction, until none commits.
 #[test]
 fn long_transactions_in_a_row_commit_over_a_slow_link() {
     for participants in [&[2][..], &[2, 3]] {
@@ -142,7 +142,7 @@ fn long_work_is_not_sent_again_to_a_participant_that_votes() {
     assert!(c.network.iter().all(|(_, to, _)| *to == 3));
 }
 
-/// Each waits in memory until its client has a response, or gives up.
+/// Each transaction stays in memory until its client gets a response or gives up.
 #[test]
 fn a_burst_of_long_work_is_rejected() {
     let mut service = ExternalService::new(None, NoResource::default(), 65_536, 1);
@@ -162,7 +162,8 @@ fn a_burst_of_long_work_is_rejected() {
     service.call(Time::ZERO, call(33), &mut out);
     let busy = Answer::Refused(Refusal::Busy);
     assert_eq!(out.answers, [(CallId(33), busy)]);
-    // Its outcome may never be reported: its coordinator may have moved to another machine.
+    // The call's outcome may never be reported, because the coordinator may have moved to another
+    // machine.
     service.abandon(Time::ZERO, CallId(1), &mut out);
     service.call(Time::ZERO, call(34), &mut out);
     assert_eq!((out.requests.len(), out.answers.len()), (33, 1));

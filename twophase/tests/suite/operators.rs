@@ -22,7 +22,7 @@ fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
     while c.deliver_to(2) {}
     c.node(2).events.clear();
 
-    // It has no room for the call of a client.
+    // The service has no capacity for client calls.
     let mut service = ExternalService::new(None, NoResource::default(), 0, 1);
     let mut out = Outbox::<TwoPhase>::default();
     let (transaction, outcome) = (first(1), Outcome::Commit);

@@ -34,7 +34,7 @@ type Replicated = ReplicatedTwoPhase<Raft>;
 const ONE: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 
-/// How long a client waits for a coordinator that may be gone.
+/// How long a client waits for a coordinator that may have failed.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
 /// This holds as long as each part is short.
@@ -91,7 +91,7 @@ impl Nodes {
         client.transactions_at_leader().with_timeout(TIMEOUT)
     }
 
-    /// The machine on which the coordinator runs never comes back.
+    /// Stops the coordinator's machine permanently.
     fn lose_coordinator(&mut self) {
         let leads = |(node, running): (&NodeId, &RunningNode<Replicated>)| {
             (running.status().leader == Some(*node)).then_some(*node)
@@ -153,13 +153,13 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
     let running = nodes.remove(place.expect("one of them leads"));
     let led = running.watch().led();
     running.shutdown().await.expect("nothing is broken");
-    // Otherwise the next one is elected only after this one has ended.
+    // Without a transfer, the next coordinator would be elected only after this one has stopped.
     let (epoch, next) = *led.borrow();
     assert!(next.is_some() && next != leader, "{next:?}");
     assert!(epoch > before, "{epoch} after {before}");
 }
 
-/// A client was told that the transaction is committed, and a participant was not.
+/// The client has learned of the commit, but one participant has not.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_outlives_the_machine_that_decided_it() {
     let mut nodes = Nodes::start().await;
@@ -191,7 +191,7 @@ async fn an_outcome_outlives_the_machine_that_decided_it() {
 struct Story {
     world: World<Replicated>,
     coordinator: NodeId,
-    /// Those that have voted, and do not know the outcome.
+    /// The participants that have voted and do not know the outcome.
     in_doubt: BTreeSet<NodeId>,
     outcomes: BTreeMap<NodeId, Outcome>,
 }
@@ -332,7 +332,7 @@ fn transactions_commit_with_any_one_link_cut() {
     }
 }
 
-/// Its successor does not know of the calls that wait here.
+/// The next coordinator does not know about the calls that wait on this machine.
 #[test]
 fn a_machine_reports_that_it_no_longer_coordinates() {
     let laboratory = Laboratory {
@@ -365,7 +365,7 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
     assert_eq!(nodes, [leader]);
 }
 
-/// Otherwise they would wait forever, and eventually crowd out other calls.
+/// Otherwise these calls would wait forever, and eventually crowd out others.
 #[test]
 fn calls_to_a_coordinator_that_has_moved_get_a_response() {
     let work = vec![(ONE, "rent".into())];
@@ -389,7 +389,7 @@ fn calls_to_a_coordinator_that_has_moved_get_a_response() {
     responds_when_the_coordinator_has_moved(limits.service(ONE, None), &encode(&transfer));
 }
 
-/// `service` has room for one call.
+/// `service` has capacity for one call.
 fn responds_when_the_coordinator_has_moved(mut service: impl Service<TwoPhase>, body: &Bytes) {
     let mut out = Outbox::<TwoPhase>::default();
     let call = |id| Call {

@@ -147,7 +147,8 @@ impl<const BROKEN: bool> Algorithm for Plain<BROKEN> {
     }
 }
 
-/// The transfers of the simulator concern every node, whatever the algorithm says it needs.
+/// The simulator's transfers involve every node, however many nodes the algorithm declares as
+/// needed.
 #[test]
 fn an_algorithm_for_atomic_commit_may_leave_needed_at_its_default() {
     let calm = Settings {
@@ -162,7 +163,7 @@ fn a_minimised_run_has_no_fault_that_the_algorithm_does_not_tolerate() {
     let is_outside = |kind: &FaultKind| [FaultKind::Cut, FaultKind::Pause].contains(kind);
     for seed in 0..20 {
         let again = |settings: &Settings| {
-            // The default list leaves these out. Any other one lets them in.
+            // The default fault list excludes these faults. Any other list may include them.
             let is_default = settings.faults == KINDS;
             assert!(is_default || !settings.faults.iter().any(is_outside));
             run::<Plain<true>>(seed, settings)

@@ -461,7 +461,7 @@ async fn a_slow_disk_holds_back_the_log_but_not_urgent_messages() {
         "control messages flow"
     );
     assert_eq!(bench.disk.taken(), 1, "log messages wait");
-    // A report comes with progress.
+    // The disk sends a report whenever it makes progress.
     bench.disk.set_backlog(0);
     bench.completion.full(false);
     settle().await;

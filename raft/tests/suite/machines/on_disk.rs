@@ -88,7 +88,7 @@ impl OnDisk {
         }
     }
 
-    /// One transaction.
+    /// Applies `change` as one transaction.
     fn write(&self, change: impl FnOnce(&mut Saved)) {
         change(self.disks.borrow_mut().entry(self.node).or_default());
     }
@@ -200,7 +200,8 @@ fn a_state_that_is_less_durable_than_it_reports_is_found_within_fifty_seeds() {
 
 const CRASH: &str = "a state and its index survive a crash within `apply`";
 
-/// As when the call of `may_crash` is left out of the library that an integration test uses.
+/// This happens if the library that an integration test links is built without the call of
+/// `may_crash`.
 #[test]
 fn a_state_on_disk_that_no_crash_has_cut_short_is_not_checked_for_it() {
     let outcome = MachineTest::on_disk(|| |_| Store::default(), command).run::<Raft>(1);

@@ -1,4 +1,4 @@
-//! One machine with all shards, which a test drives by hand: long states, and restarts.
+//! One manually driven machine with all shards: large states and restarts.
 
 use super::{
     ShardOptions, Shards,
@@ -70,7 +70,7 @@ fn a_long_state_never_holds_the_disk_for_long() {
     }
 }
 
-/// It could store only empty values, and would reject any other as too large.
+/// Such a store would reject every non-empty value as too large.
 #[test]
 fn a_store_without_room_for_a_value_is_rejected() {
     let members = Members::new([NodeId(1)]).expect("one machine");

@@ -13,7 +13,7 @@ use consensus_core::{
 use std::{collections::BTreeMap, time::Duration};
 
 pub(super) const DELAY: Duration = Duration::from_millis(1);
-/// Short enough to change no order.
+/// Short enough not to reorder events.
 const SYNC: Duration = Duration::from_micros(1);
 
 /// Three machines with no faults except those that a test injects.

@@ -85,7 +85,7 @@ impl Workload for Scanning {
             return self.history.answered(client, now, answer);
         }
         let Answer::Done(body) = answer else {
-            // A page is asked for again.
+            // The request for a page is retried.
             return if self.scan.is_none() {
                 self.give_up(now)
             };

@@ -1,4 +1,4 @@
-//! One machine that a test drives by hand.
+//! One machine that a test drives step by step.
 
 use super::{ShardOptions, Shards};
 use bytes::Bytes;
@@ -41,13 +41,13 @@ pub(super) struct Machine {
     pub(super) now: Time,
     timers: BTreeMap<Timer, Time>,
     pub(super) disk: Vec<(Lsn, Record)>,
-    /// Bytes that were written since the disk last reported, and the most there ever were.
+    /// The bytes written since the disk's last report, and their peak.
     pub(super) unsynced: usize,
     pub(super) unsynced_max: usize,
 }
 
 impl Machine {
-    /// The only machine.
+    /// Starts the machine of a single-machine cluster.
     pub(super) fn start(
         options: &ShardOptions,
         boot: u32,
@@ -56,7 +56,7 @@ impl Machine {
         Self::start_among(options, 1, NodeId(1), boot, disk)
     }
 
-    /// One of `count` machines.
+    /// Starts one of `count` machines.
     pub(super) fn start_among(
         options: &ShardOptions,
         count: u16,

@@ -58,7 +58,8 @@ fn a_read_around_a_transfer_sees_all_of_it() {
     assert_eq!(read_around_a_transfer(&ShardOptions::default()), [7, 13]);
 }
 
-/// Each of its rounds finds other versions, and so would a transaction that expects those versions.
+/// Each round of the read finds newer versions, and so would a transaction that expects those
+/// versions.
 #[test]
 fn a_read_completes_while_others_write_without_a_pause() {
     let (mut cluster, [first, second, reader]) = led_apart(&ShardOptions::default());
@@ -157,7 +158,7 @@ fn a_read_that_no_message_has_room_for_is_rejected() {
     assert_eq!(cluster.answer(written).1, Outcome::Refused { reason });
 }
 
-/// Its metrics and `/readyz` show it: a part of the store does not respond.
+/// The machine's metrics and `/readyz` then show that part of the store is unavailable.
 #[test]
 fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
     let options = ShardOptions {
@@ -192,7 +193,7 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     assert_eq!(cluster.held(read), [1, 2]);
 }
 
-/// Its machine retransmits before the first response can arrive.
+/// The client's machine retransmits before the first response can arrive.
 #[test]
 fn a_write_without_a_session_is_executed_once_over_a_long_link() {
     let (mut cluster, [first, _, caller]) = led_apart(&ShardOptions::default());

@@ -14,7 +14,7 @@ use consensus_core::{
 use std::{collections::BTreeMap, time::Duration};
 
 const SHARD: NodeId = NodeId(1);
-/// One way.
+/// The one-way latency.
 const DELAY: Duration = Duration::from_millis(1);
 /// Transmission time of a byte on the slow link: 1 Mbit/s.
 const BYTE: Duration = Duration::from_micros(8);
@@ -32,7 +32,7 @@ struct Network {
     free: BTreeMap<(NodeId, NodeId), Time>,
     /// The parts of snapshots that were sent: where each begins, and its length.
     parts: Vec<(u64, usize)>,
-    /// Loses the second part.
+    /// Whether the second part is dropped.
     is_lossy: bool,
 }
 
