@@ -28,7 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const WHO: Identity = Identity {
+const IDENTITY: Identity = Identity {
     cluster: ClusterId(1),
     node: NodeId(1),
 };
@@ -46,9 +46,9 @@ fn main() {
     }
 }
 
-struct Told(Sender<Lsn>);
+struct DurableSender(Sender<Lsn>);
 
-impl Completion for Told {
+impl Completion for DurableSender {
     fn durable(&self, _: GroupId, lsn: Lsn) {
         let _ = self.0.send(lsn);
     }
@@ -62,10 +62,16 @@ impl Completion for Told {
 
 /// The child process: writes the given number of batches, then idles until it is killed.
 fn write(directory: &Path, batches: u64) {
-    let (sender, told) = channel();
-    let mut log = Wal::open(directory, WHO, Options::default(), Told(sender)).unwrap();
+    let (sender, durable_lsns) = channel();
+    let mut log = Wal::open(
+        directory,
+        IDENTITY,
+        Options::default(),
+        DurableSender(sender),
+    )
+    .unwrap();
     let (mut out, mut next) = (std::io::stdout().lock(), 1);
-    let mut say = |lsn: Lsn| {
+    let mut print_lsn = |lsn: Lsn| {
         writeln!(out, "{lsn}").unwrap();
         out.flush().unwrap();
         lsn.0
@@ -80,16 +86,16 @@ fn write(directory: &Path, batches: u64) {
         log.wal.append(append);
         next += BATCH;
         while durable + BATCH < next - 1 {
-            durable = say(told.recv().unwrap());
+            durable = print_lsn(durable_lsns.recv().unwrap());
         }
     }
-    while let Ok(lsn) = told.recv() {
-        say(lsn);
+    while let Ok(lsn) = durable_lsns.recv() {
+        print_lsn(lsn);
     }
 }
 
 /// The state of the log after one kill.
-struct Left {
+struct KillResult {
     /// Acknowledged records that are not sealed.
     unsealed: u64,
     /// Time since the newest record was acknowledged.
@@ -112,44 +118,44 @@ fn measure(kills: u32) {
         let after = Duration::from_millis(40 + u64::from(number) * 37 % 200);
         under_load.push(kill(u64::MAX, after));
     }
-    tell("under load", &mut under_load);
-    let mut idle: Vec<Left> = (0..10).map(|_| kill(2, Duration::from_secs(1))).collect();
-    tell("a second after the last write", &mut idle);
+    print_summary("under load", &mut under_load);
+    let mut idle: Vec<KillResult> = (0..10).map(|_| kill(2, Duration::from_secs(1))).collect();
+    print_summary("a second after the last write", &mut idle);
     assert!(
-        idle.iter().all(|left| left.noticed),
+        idle.iter().all(|result| result.noticed),
         "an idle log is not sealed"
     );
 }
 
-fn tell(when: &str, all: &mut [Left]) {
-    let missed = all.iter().filter(|left| !left.noticed).count();
+fn print_summary(label: &str, all: &mut [KillResult]) {
+    let missed = all.iter().filter(|result| !result.noticed).count();
     println!(
-        "killed {when}: {} times, a flipped byte noticed {}",
+        "killed {label}: {} times, a flipped byte noticed {}",
         all.len(),
         all.len() - missed
     );
-    let unsealed: Vec<&Left> = all.iter().filter(|left| left.unsealed > 0).collect();
-    let Some(most) = unsealed.iter().map(|left| left.unsealed).max() else {
+    let unsealed: Vec<&KillResult> = all.iter().filter(|result| result.unsealed > 0).collect();
+    let Some(max_unsealed) = unsealed.iter().map(|result| result.unsealed).max() else {
         println!("  no acknowledged record was left unsealed");
         return;
     };
     let longest = unsealed
         .iter()
-        .map(|left| left.age)
+        .map(|result| result.age)
         .max()
         .unwrap_or_default();
     println!(
-        "  {} left acknowledged records unsealed: at most {most} (a batch has {BATCH}), \
+        "  {} left acknowledged records unsealed: at most {max_unsealed} (a batch has {BATCH}), \
          acknowledged at most {:.1} ms before",
         unsealed.len(),
         longest.as_secs_f64() * 1e3
     );
 }
 
-fn kill(batches: u64, after: Duration) -> Left {
+fn kill(batches: u64, after: Duration) -> KillResult {
     let directory = directory();
     let _ = fs::remove_dir_all(&directory);
-    format(&directory, WHO).unwrap();
+    format(&directory, IDENTITY).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg(&directory)
         .arg(batches.to_string())
@@ -157,8 +163,8 @@ fn kill(batches: u64, after: Duration) -> Left {
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (sender, begun) = channel();
-    let hearing = std::thread::spawn(move || {
+    let (sender, started) = channel();
+    let reader = std::thread::spawn(move || {
         let mut last = (0, Instant::now());
         for line in lines.map_while(Result::ok) {
             last = (line.parse().unwrap(), Instant::now());
@@ -168,38 +174,38 @@ fn kill(batches: u64, after: Duration) -> Left {
         }
         last
     });
-    begun.recv().expect("it writes");
+    started.recv().expect("it writes");
     sleep(after);
     child.kill().unwrap();
     let killed = Instant::now();
     child.wait().unwrap();
-    let (acknowledged, at): (u64, Instant) = hearing.join().unwrap();
-    let left = judge(
+    let (acknowledged, acknowledged_at): (u64, Instant) = reader.join().unwrap();
+    let result = inspect_log(
         &directory,
         acknowledged,
-        killed.saturating_duration_since(at),
+        killed.saturating_duration_since(acknowledged_at),
     );
     fs::remove_dir_all(&directory).unwrap();
-    left
+    result
 }
 
-fn judge(directory: &Path, acknowledged: u64, age: Duration) -> Left {
-    let places = places(directory).unwrap();
-    let acknowledged: Vec<&RecordPlace> = places
+fn inspect_log(directory: &Path, acknowledged: u64, age: Duration) -> KillResult {
+    let records = places(directory).unwrap();
+    let acknowledged: Vec<&RecordPlace> = records
         .iter()
-        .filter(|place| place.lsn.0 <= acknowledged)
+        .filter(|record| record.lsn.0 <= acknowledged)
         .collect();
-    let unsealed = acknowledged.iter().filter(|place| !place.sealed).count() as u64;
+    let unsealed = acknowledged.iter().filter(|record| !record.sealed).count() as u64;
     let newest = acknowledged.last().expect("something was acknowledged");
     let noticed = flipped(directory, newest);
-    if let Some(vouched) = acknowledged.iter().rev().find(|place| place.sealed) {
+    if let Some(last_sealed) = acknowledged.iter().rev().find(|record| record.sealed) {
         assert!(
-            flipped(directory, vouched),
+            flipped(directory, last_sealed),
             "record {} was silently truncated",
-            vouched.lsn
+            last_sealed.lsn
         );
     }
-    Left {
+    KillResult {
         unsealed,
         age,
         noticed,
@@ -207,11 +213,11 @@ fn judge(directory: &Path, acknowledged: u64, age: Duration) -> Left {
 }
 
 /// Whether opening the log fails when a byte of this record is flipped.
-fn flipped(directory: &Path, place: &RecordPlace) -> bool {
-    let file: &PathBuf = &place.file;
+fn flipped(directory: &Path, record: &RecordPlace) -> bool {
+    let file: &PathBuf = &record.file;
     let good = fs::read(file).unwrap();
     let mut bad = good.clone();
-    bad[(place.offset + place.bytes / 2) as usize] ^= 1;
+    bad[(record.offset + record.bytes / 2) as usize] ^= 1;
     fs::write(file, bad).unwrap();
     let noticed = inspect(directory).unwrap().problem.is_some();
     fs::write(file, good).unwrap();

@@ -49,7 +49,7 @@ pub fn replay(target: &str, mut check: impl FnMut(&[u8])) {
 fn read(text: &Path) -> io::Result<Vec<Vec<u8>>> {
     let parse = |line: &str| {
         let pairs = (0..line.len()).step_by(2);
-        let bytes = pairs.map(|at| u8::from_str_radix(line.get(at..at + 2)?, 16).ok());
+        let bytes = pairs.map(|offset| u8::from_str_radix(line.get(offset..offset + 2)?, 16).ok());
         bytes.collect::<Option<Vec<u8>>>()
     };
     let lines = fs::read_to_string(text)?;
@@ -68,8 +68,8 @@ fn unpack(corpus: &Path, inputs: &[Vec<u8>]) -> io::Result<()> {
     Ok(())
 }
 
-fn pack(text: &Path, directory: &Path, kept: Vec<Vec<u8>>) -> io::Result<Vec<Vec<u8>>> {
-    let mut inputs: BTreeSet<Vec<u8>> = kept.into_iter().collect();
+fn pack(text: &Path, directory: &Path, inputs: Vec<Vec<u8>>) -> io::Result<Vec<Vec<u8>>> {
+    let mut inputs: BTreeSet<Vec<u8>> = inputs.into_iter().collect();
     let mut entries: Vec<_> = fs::read_dir(directory.join("corpus"))?.collect();
     match fs::read_dir(directory.join("crashes")) {
         Ok(failed) => entries.extend(failed),
@@ -108,9 +108,9 @@ mod tests {
         let before = pack(&text, &directory, vec![vec![2]]).expect("nothing has failed yet");
         write("crashes/failed", &[0xab, 3]);
         let after = pack(&text, &directory, before.clone()).expect("both are read");
-        let kept = fs::read_to_string(&text).expect("it is written");
+        let contents = fs::read_to_string(&text).expect("it is written");
         assert_eq!(before, [vec![1], vec![2]]);
         assert_eq!(after, [vec![1], vec![2], vec![0xab, 3]]);
-        assert_eq!(kept, "01\n02\nab03\n");
+        assert_eq!(contents, "01\n02\nab03\n");
     }
 }

@@ -45,7 +45,7 @@ fn text() -> impl Strategy<Value = Bytes> {
 }
 
 fn command() -> impl Strategy<Value = Bytes> {
-    let known = prop_oneof![
+    let valid_operations = prop_oneof![
         text().prop_map(|key| Operation::Get { key }),
         (text(), text()).prop_map(|(key, value)| Operation::Put { key, value }),
         (text(), number(), text()).prop_map(|(key, expected, value)| Operation::CompareAndSet {
@@ -56,7 +56,7 @@ fn command() -> impl Strategy<Value = Bytes> {
         Just(Operation::WhoLeads {}),
     ];
     let noise = vec(any::<u8>(), 0..30).prop_map(Bytes::from);
-    prop_oneof![3 => known.prop_map(|operation| encode(&operation)), 1 => noise]
+    prop_oneof![3 => valid_operations.prop_map(|operation| encode(&operation)), 1 => noise]
 }
 
 /// The initial balance of every account.

@@ -249,11 +249,11 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
     let mut tail = Tail::default();
     let mut list: Vec<(u64, Vec<u8>)> = Vec::new();
     let (mut base, mut term) = (0u64, 1);
-    for (i, (what, amount, more)) in steps.iter().enumerate() {
+    for (i, (action, amount, extra)) in steps.iter().enumerate() {
         let last = base + list.len() as u64;
-        match what {
+        match action {
             0 | 1 => {
-                term += more;
+                term += extra;
                 let mut commands = Commands::default();
                 for j in 0..*amount {
                     let command = format!("{i}.{j}").into_bytes();
@@ -280,11 +280,11 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
             tail.bytes(),
             list.iter().map(|(_, c)| c.len()).sum::<usize>()
         );
-        for (at, (term, _)) in list.iter().enumerate() {
-            let index = Index(base + 1 + at as u64);
+        for (offset, (term, _)) in list.iter().enumerate() {
+            let index = Index(base + 1 + offset as u64);
             prop_assert_eq!(tail.epoch(index), Some(Epoch::of_term(*term)));
         }
-        let from = base + 1 + more.min(&(list.len() as u64));
+        let from = base + 1 + extra.min(&(list.len() as u64));
         let mut seen = Vec::new();
         tail.each(Index(from), Index(last), |run| {
             seen.extend(run.iter().map(<[u8]>::to_vec));
@@ -307,10 +307,10 @@ fn a_lying_count_is_rejected_before_anything_is_reserved() {
     assert!(take::<Vec<Bytes>>(count.clone().into()).is_err());
     assert!(take::<Bytes>(count.clone().into()).is_err());
     for head in 1..=bytes.len() + 4 {
-        let mut lie = bytes.clone();
-        lie.resize(head, 0);
-        lie.extend_from_slice(&count);
-        assert!(take::<Run>(lie.into()).is_err());
+        let mut forged = bytes.clone();
+        forged.resize(head, 0);
+        forged.extend_from_slice(&count);
+        assert!(take::<Run>(forged.into()).is_err());
     }
 }
 
@@ -327,8 +327,8 @@ fn numbers_out_of_their_range_are_rejected() {
         let error = take::<u64>(bytes.into());
         assert_eq!(error, Err(DecodeError::OutOfRange { what: "number" }));
     }
-    let two = Bytes::from_static(&[2]);
-    assert!(take::<bool>(two).is_err());
+    let byte_two = Bytes::from_static(&[2]);
+    assert!(take::<bool>(byte_two).is_err());
     assert!(take::<String>(Bytes::from_static(&[1, 0xff])).is_err());
 }
 

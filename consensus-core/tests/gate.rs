@@ -16,9 +16,9 @@ codec! { Number version 1 { 1 since 1 Log => Is { it } } }
 
 /// Never run: it only provides the types.
 #[derive(Debug)]
-enum Nothing {}
+enum NullProtocol {}
 
-impl Protocol for Nothing {
+impl Protocol for NullProtocol {
     type Config = ();
     type Message = Number;
     type Record = Number;
@@ -43,14 +43,14 @@ impl Protocol for Nothing {
 
 /// The output, by kind. Items are numbered in the order of the calls.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Left {
+struct GateOutput {
     early: Vec<u64>,
     messages: Vec<u64>,
     events: Vec<u64>,
     releases: Vec<Lsn>,
 }
 
-impl Outlet<Number, u64> for Left {
+impl Outlet<Number, u64> for GateOutput {
     fn message(&mut self, _: NodeId, Number::Is { it }: Number) {
         self.messages.push(it);
     }
@@ -66,7 +66,7 @@ impl Outlet<Number, u64> for Left {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Act {
+enum Action {
     Persist,
     PersistLazily,
     Send,
@@ -79,25 +79,25 @@ enum Act {
 /// A batch, optionally followed by a sync of some eighths of the unsynced records.
 #[derive(Clone, Debug)]
 struct Batch {
-    acts: Vec<Act>,
+    actions: Vec<Action>,
     synced: Option<u64>,
 }
 
 fn batches() -> impl Strategy<Value = Vec<Batch>> {
     let act = prop_oneof![
-        3 => Just(Act::Persist),
-        2 => Just(Act::PersistLazily),
-        3 => Just(Act::Send),
-        1 => Just(Act::SendEarly),
-        3 => Just(Act::Emit),
-        3 => Just(Act::EmitEarly),
-        1 => Just(Act::Release),
+        3 => Just(Action::Persist),
+        2 => Just(Action::PersistLazily),
+        3 => Just(Action::Send),
+        1 => Just(Action::SendEarly),
+        3 => Just(Action::Emit),
+        3 => Just(Action::EmitEarly),
+        1 => Just(Action::Release),
     ];
     let batch = (
         proptest::collection::vec(act, 0..5),
         proptest::option::of(0..=8u64),
     )
-        .prop_map(|(acts, synced)| Batch { acts, synced });
+        .prop_map(|(actions, synced)| Batch { actions, synced });
     proptest::collection::vec(batch, 1..12)
 }
 
@@ -113,45 +113,45 @@ struct Twin {
 }
 
 impl Twin {
-    fn batch(&mut self, acts: &[(Act, u64)], base: Lsn) -> Left {
-        let mut left = Left::default();
+    fn batch(&mut self, actions: &[(Action, u64)], base: Lsn) -> GateOutput {
+        let mut released = GateOutput::default();
         let mut release = None;
-        for (act, _) in acts {
+        for (act, _) in actions {
             match act {
-                Act::Persist => {
+                Action::Persist => {
                     self.last += 1;
                     self.forced = self.last;
                 }
-                Act::PersistLazily => self.last += 1,
+                Action::PersistLazily => self.last += 1,
                 _ => {}
             }
         }
-        for (act, name) in acts {
+        for (act, name) in actions {
             match act {
-                Act::Send => self.messages.push((self.forced, *name)),
-                Act::SendEarly => left.early.push(*name),
-                Act::Emit => self.events.push((self.forced, *name)),
-                Act::EmitEarly => self.events.push((0, *name)),
-                Act::Release => release = release.max(Some(Lsn(base.0 + name))),
+                Action::Send => self.messages.push((self.forced, *name)),
+                Action::SendEarly => released.early.push(*name),
+                Action::Emit => self.events.push((self.forced, *name)),
+                Action::EmitEarly => self.events.push((0, *name)),
+                Action::Release => release = release.max(Some(Lsn(base.0 + name))),
                 _ => {}
             }
         }
         self.releases
             .extend(release.map(|before| (self.last, before)));
-        self.leave(&mut left);
-        left
+        self.leave(&mut released);
+        released
     }
 
     /// Delivers the items of each kind, up to the first that must still wait.
-    fn leave(&mut self, left: &mut Left) {
-        fn lane<T: Copy>(waiting: &mut Vec<(u64, T)>, durable: u64, left: &mut Vec<T>) {
+    fn leave(&mut self, released: &mut GateOutput) {
+        fn lane<T: Copy>(waiting: &mut Vec<(u64, T)>, durable: u64, released: &mut Vec<T>) {
             let ready = waiting.iter().take_while(|(after, _)| *after <= durable);
             let count = ready.count();
-            left.extend(waiting.drain(..count).map(|(_, item)| item));
+            released.extend(waiting.drain(..count).map(|(_, item)| item));
         }
-        lane(&mut self.messages, self.durable, &mut left.messages);
-        lane(&mut self.events, self.durable, &mut left.events);
-        lane(&mut self.releases, self.durable, &mut left.releases);
+        lane(&mut self.messages, self.durable, &mut released.messages);
+        lane(&mut self.events, self.durable, &mut released.events);
+        lane(&mut self.releases, self.durable, &mut released.releases);
     }
 
     fn is_waiting(&self) -> bool {
@@ -160,13 +160,13 @@ impl Twin {
 }
 
 /// A gate with its effects, which started after `base`.
-struct Real {
+struct RealGate {
     base: Lsn,
-    effects: Effects<Nothing>,
+    effects: Effects<NullProtocol>,
     gate: Gate,
 }
 
-impl Real {
+impl RealGate {
     fn new(base: Lsn) -> Self {
         Self {
             base,
@@ -175,45 +175,45 @@ impl Real {
         }
     }
 
-    fn batch(&mut self, acts: &[(Act, u64)]) -> Left {
-        let mut left = Left::default();
+    fn batch(&mut self, actions: &[(Action, u64)]) -> GateOutput {
+        let mut released = GateOutput::default();
         let to = NodeId(1);
         let mut records = 0;
-        for (act, it) in acts.iter().copied() {
-            let message = Number::Is { it };
+        for (act, number) in actions.iter().copied() {
+            let message = Number::Is { it: number };
             match act {
-                Act::Persist | Act::PersistLazily => {
+                Action::Persist | Action::PersistLazily => {
                     let next = self.effects.last().next();
                     let lsn = match act {
-                        Act::Persist => self.effects.persist(message),
+                        Action::Persist => self.effects.persist(message),
                         _ => self.effects.persist_lazily(message),
                     };
                     assert_eq!(lsn, next);
                     records += 1;
                 }
-                Act::Send => self.effects.send(to, message),
-                Act::SendEarly => self.effects.send_early(to, message, Early::Campaign),
-                Act::Emit => self.effects.emit(it),
-                Act::EmitEarly => self.effects.emit_early(it, Early::QuorumHolds),
-                Act::Release => self.effects.release(Lsn(self.base.0 + it)),
+                Action::Send => self.effects.send(to, message),
+                Action::SendEarly => self.effects.send_early(to, message, Early::Campaign),
+                Action::Emit => self.effects.emit(number),
+                Action::EmitEarly => self.effects.emit_early(number, Early::QuorumHolds),
+                Action::Release => self.effects.release(Lsn(self.base.0 + number)),
             }
         }
-        self.gate.admit(&mut self.effects, &mut left);
-        let (last, _, taken) = self.effects.take_records();
-        assert_eq!(taken.count(), records);
+        self.gate.admit(&mut self.effects, &mut released);
+        let (last, _, persisted) = self.effects.take_records();
+        assert_eq!(persisted.count(), records);
         assert_eq!(last, self.effects.last());
-        left
+        released
     }
 
-    fn open(&mut self, durable: u64) -> Left {
-        let mut left = Left::default();
+    fn open(&mut self, durable: u64) -> GateOutput {
+        let mut released = GateOutput::default();
         let durable = Lsn(self.base.0 + durable);
-        self.gate.open(durable, &mut self.effects, &mut left);
+        self.gate.open(durable, &mut self.effects, &mut released);
         assert_eq!(
             (self.gate.durable(), self.effects.durable()),
             (durable, durable)
         );
-        left
+        released
     }
 
     fn print(&self) -> u64 {
@@ -223,14 +223,14 @@ impl Real {
     }
 }
 
-fn named(batches: &[Batch]) -> impl Iterator<Item = (Vec<(Act, u64)>, Option<u64>)> + '_ {
+fn numbered(batches: &[Batch]) -> impl Iterator<Item = (Vec<(Action, u64)>, Option<u64>)> + '_ {
     let mut name = 0;
     batches.iter().map(move |batch| {
-        let acts = batch.acts.iter().map(|act| {
+        let actions = batch.actions.iter().map(|act| {
             name += 1;
             (*act, name)
         });
-        (acts.collect(), batch.synced)
+        (actions.collect(), batch.synced)
     })
 }
 
@@ -249,13 +249,13 @@ proptest! {
     #[test]
     fn everything_leaves_exactly_when_the_rule_says(batches in batches()) {
         let mut twin = Twin::default();
-        let mut real = Real::new(Lsn::ZERO);
-        for (acts, synced) in named(&batches) {
+        let mut real = RealGate::new(Lsn::ZERO);
+        for (acts, synced) in numbered(&batches) {
             prop_assert_eq!(real.batch(&acts), twin.batch(&acts, Lsn::ZERO), "{:?}", acts);
             prop_assert_eq!(real.gate.is_waiting(), twin.is_waiting());
             if let Some(eighths) = synced {
                 twin.durable += (twin.last - twin.durable) * eighths / 8;
-                let mut left = Left::default();
+                let mut left = GateOutput::default();
                 twin.leave(&mut left);
                 prop_assert_eq!(real.open(twin.durable), left, "open {}", twin.durable);
                 prop_assert_eq!(real.gate.is_waiting(), twin.is_waiting());
@@ -263,7 +263,7 @@ proptest! {
         }
         let left = real.open(twin.last);
         twin.durable = twin.last;
-        let mut rest = Left::default();
+        let mut rest = GateOutput::default();
         twin.leave(&mut rest);
         prop_assert_eq!(left, rest);
         prop_assert!(!real.gate.is_waiting(), "nothing waits for a disk that has everything");
@@ -272,14 +272,14 @@ proptest! {
     /// Model checking and replays depend on this: only the distance to the last durable record counts.
     #[test]
     fn record_numbers_make_no_difference_to_equality(batches in batches()) {
-        let mut one = Real::new(Lsn::ZERO);
-        let mut other = Real::new(Lsn(1_000));
+        let mut one = RealGate::new(Lsn::ZERO);
+        let mut other = RealGate::new(Lsn(1_000));
         let mut durable = 0;
-        for (acts, synced) in named(&batches) {
+        for (acts, synced) in numbered(&batches) {
             // A release names a record, so it is only equal for the same record number.
             let acts: Vec<_> = acts
                 .into_iter()
-                .filter(|(act, _)| !matches!(act, Act::Release))
+                .filter(|(act, _)| !matches!(act, Action::Release))
                 .collect();
             prop_assert_eq!(one.batch(&acts), other.batch(&acts));
             if let Some(eighths) = synced {
@@ -294,24 +294,28 @@ proptest! {
 
 #[test]
 fn a_message_queued_before_a_record_of_its_batch_still_waits_for_it() {
-    let mut real = Real::new(Lsn::ZERO);
-    let left = real.batch(&[(Act::Send, 1), (Act::Emit, 2), (Act::Persist, 3)]);
-    assert_eq!(left, Left::default());
-    let left = real.open(1);
-    assert_eq!((left.messages, left.events), (vec![1], vec![2]));
+    let mut real = RealGate::new(Lsn::ZERO);
+    let released = real.batch(&[(Action::Send, 1), (Action::Emit, 2), (Action::Persist, 3)]);
+    assert_eq!(released, GateOutput::default());
+    let released = real.open(1);
+    assert_eq!((released.messages, released.events), (vec![1], vec![2]));
 }
 
 #[test]
 fn a_lazy_record_holds_back_a_release_and_nothing_else() {
-    let mut real = Real::new(Lsn::ZERO);
-    let left = real.batch(&[(Act::PersistLazily, 1), (Act::Send, 2), (Act::Release, 1)]);
-    assert_eq!((left.messages, left.releases), (vec![2], vec![]));
+    let mut real = RealGate::new(Lsn::ZERO);
+    let released = real.batch(&[
+        (Action::PersistLazily, 1),
+        (Action::Send, 2),
+        (Action::Release, 1),
+    ]);
+    assert_eq!((released.messages, released.releases), (vec![2], vec![]));
     assert_eq!(real.open(1).releases, [Lsn(1)]);
 }
 
 #[test]
 fn the_disk_is_told_whether_a_write_is_forced() {
-    let mut effects = Effects::<Nothing>::new(Lsn(4));
+    let mut effects = Effects::<NullProtocol>::new(Lsn(4));
     effects.persist_lazily(Number::Is { it: 1 });
     let (last, forced, _) = effects.take_records();
     assert_eq!((last, forced), (Lsn(5), false));
@@ -320,15 +324,15 @@ fn the_disk_is_told_whether_a_write_is_forced() {
     assert_eq!((last, forced, records.count()), (Lsn(6), true, 1));
     // Nothing new, but the forced one is still not on disk.
     assert!(effects.take_records().1);
-    let mut left = Left::default();
-    Gate::new(Lsn(4)).open(Lsn(6), &mut effects, &mut left);
+    let mut released = GateOutput::default();
+    Gate::new(Lsn(4)).open(Lsn(6), &mut effects, &mut released);
     assert!(!effects.take_records().1);
 }
 
 #[test]
 fn authority_on_disk_may_overtake_later_writes() {
-    let mut real = Real::new(Lsn::ZERO);
-    real.batch(&[(Act::Persist, 1)]);
+    let mut real = RealGate::new(Lsn::ZERO);
+    real.batch(&[(Action::Persist, 1)]);
     real.open(1);
     let term = real.effects.durable();
     real.effects.persist(Number::Is { it: 2 });
@@ -336,15 +340,15 @@ fn authority_on_disk_may_overtake_later_writes() {
     real.effects.send_early(to, message, Early::Authority(term));
     real.effects.emit_early(4, Early::Authority(term));
     // Bypass `batch`, which expects only the records that it wrote itself.
-    let mut left = Left::default();
-    real.gate.admit(&mut real.effects, &mut left);
-    assert_eq!((left.early, left.events), (vec![3], vec![4]));
+    let mut released = GateOutput::default();
+    real.gate.admit(&mut real.effects, &mut released);
+    assert_eq!((released.early, released.events), (vec![3], vec![4]));
 }
 
 #[test]
 #[should_panic(expected = "authority claimed before its record 1 is on disk")]
 fn a_message_under_authority_not_on_disk_panics() {
-    let mut effects = Effects::<Nothing>::new(Lsn::ZERO);
+    let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
     let term = effects.persist(Number::Is { it: 1 });
     effects.send_early(NodeId(2), Number::Is { it: 2 }, Early::Authority(term));
 }
@@ -352,7 +356,7 @@ fn a_message_under_authority_not_on_disk_panics() {
 #[test]
 #[should_panic(expected = "authority claimed before its record 1 is on disk")]
 fn an_event_under_authority_not_on_disk_panics() {
-    let mut effects = Effects::<Nothing>::new(Lsn::ZERO);
+    let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
     let term = effects.persist(Number::Is { it: 1 });
     effects.emit_early(2, Early::Authority(term));
 }
@@ -360,15 +364,19 @@ fn an_event_under_authority_not_on_disk_panics() {
 #[test]
 #[should_panic(expected = "the disk went back from 3 to 2")]
 fn a_disk_that_goes_back_panics() {
-    let mut real = Real::new(Lsn::ZERO);
-    real.batch(&[(Act::Persist, 1), (Act::Persist, 2), (Act::Persist, 3)]);
+    let mut real = RealGate::new(Lsn::ZERO);
+    real.batch(&[
+        (Action::Persist, 1),
+        (Action::Persist, 2),
+        (Action::Persist, 3),
+    ]);
     real.open(3);
     real.open(2);
 }
 
 #[test]
 fn alarms_are_handed_over_in_the_order_of_the_calls() {
-    let mut effects = Effects::<Nothing>::new(Lsn::ZERO);
+    let mut effects = Effects::<NullProtocol>::new(Lsn::ZERO);
     let second = std::time::Duration::from_secs(1);
     effects.set_timer((), second..=second);
     effects.cancel_timer(());

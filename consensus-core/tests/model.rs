@@ -298,9 +298,9 @@ const CRASHES: Bounds = Bounds {
 };
 
 #[track_caller]
-fn finds(fault: Fault, bounds: Bounds, property: &str) {
-    let found = explore(fault, bounds);
-    let counterexample = found.counterexample.expect("the fault is found");
+fn assert_bug_found(fault: Fault, bounds: Bounds, property: &str) {
+    let report = explore(fault, bounds);
+    let counterexample = report.counterexample.expect("the fault is found");
     assert_eq!(counterexample.violation.property, property);
     let shortest = counterexample.steps.len();
     assert!((2..=14).contains(&shortest), "{counterexample}");
@@ -308,10 +308,10 @@ fn finds(fault: Fault, bounds: Bounds, property: &str) {
 
 #[test]
 fn a_correct_election_is_exhausted_and_everything_possible_happens() {
-    let found = explore(Fault::None, CRASHES);
-    eprintln!("one crash: {found}");
-    assert!(found.exhausted && found.unreached.is_empty(), "{found}");
-    assert!(found.states > 5_000, "{found}");
+    let report = explore(Fault::None, CRASHES);
+    eprintln!("one crash: {report}");
+    assert!(report.exhausted && report.unreached.is_empty(), "{report}");
+    assert!(report.states > 5_000, "{report}");
 }
 
 #[test]
@@ -321,11 +321,11 @@ fn messages_that_repeat_change_nothing() {
         repeats: 1,
         ..CRASHES
     };
-    let found = explore(Fault::None, bounds);
-    eprintln!("one repeat: {found}");
-    assert!(found.exhausted, "{found}");
-    assert_eq!(found.unreached, ["a vote survives a crash"]);
-    assert!(found.states > 100, "{found}");
+    let report = explore(Fault::None, bounds);
+    eprintln!("one repeat: {report}");
+    assert!(report.exhausted, "{report}");
+    assert_eq!(report.unreached, ["a vote survives a crash"]);
+    assert!(report.states > 100, "{report}");
 }
 
 #[test]
@@ -344,17 +344,17 @@ fn without_a_crash_no_vote_survives_one() {
 
 #[test]
 fn a_vote_sent_before_it_is_on_disk_elects_two() {
-    finds(Fault::Early, CRASHES, "one winner");
+    assert_bug_found(Fault::Early, CRASHES, "one winner");
 }
 
 #[test]
 fn a_vote_never_written_elects_two() {
-    finds(Fault::Volatile, CRASHES, "one winner");
+    assert_bug_found(Fault::Volatile, CRASHES, "one winner");
 }
 
 #[test]
 fn records_that_belong_together_are_torn_apart_by_a_crash() {
-    finds(
+    assert_bug_found(
         Fault::Torn,
         CRASHES,
         "every prefix of the records is a legal state",
@@ -372,7 +372,7 @@ fn a_vote_counted_twice_is_found_only_if_messages_repeat() {
         repeats: 1,
         ..bounds
     };
-    finds(Fault::CountsTwice, repeatedly, "one winner");
+    assert_bug_found(Fault::CountsTwice, repeatedly, "one winner");
 }
 
 #[test]
@@ -392,7 +392,7 @@ fn a_panic_is_a_violation_with_a_trace() {
         )
         .exhausted
     );
-    finds(Fault::Panics, bounds, "no assertion fails");
+    assert_bug_found(Fault::Panics, bounds, "no assertion fails");
 }
 
 /// States with more messages are pruned, and the panic occurs in a step that leads to such a state.
@@ -404,7 +404,7 @@ fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
         ..CRASHES
     };
     assert!(explore(Fault::None, bounds).exhausted);
-    finds(Fault::PanicsWhileSending, bounds, "no assertion fails");
+    assert_bug_found(Fault::PanicsWhileSending, bounds, "no assertion fails");
 }
 
 #[test]
@@ -414,17 +414,17 @@ fn a_vote_released_before_it_is_rewritten_elects_two() {
         ..CRASHES
     };
     assert!(explore(Fault::None, bounds).exhausted);
-    finds(Fault::Releases, bounds, "one vote a node");
+    assert_bug_found(Fault::Releases, bounds, "one vote a node");
 }
 
 #[test]
 fn an_exploration_cut_short_is_not_exhausted() {
-    let found = explore(
+    let report = explore(
         Fault::None,
         Bounds {
             transitions: 500,
             ..CRASHES
         },
     );
-    assert!(!found.exhausted && found.counterexample.is_none());
+    assert!(!report.exhausted && report.counterexample.is_none());
 }

@@ -133,19 +133,19 @@ struct Layer {
     bug: Option<Bug>,
     /// Numbers the calls of all incarnations of the node.
     calls: u64,
-    answers: u64,
+    response_count: u64,
 }
 
 impl Layer {
-    /// Drops some of the responses after the first `kept`.
-    fn lose(&mut self, kept: usize, out: &mut Outbox<OneNode>) {
+    /// Drops some of the responses after the first `keep_count`.
+    fn lose(&mut self, keep_count: usize, out: &mut Outbox<OneNode>) {
         if self.bug != Some(Bug::LosesAnswers) {
             return;
         }
-        for answer in out.answers.split_off(kept) {
-            self.answers += 1;
-            if !self.answers.is_multiple_of(10) {
-                out.answers.push(answer);
+        for response in out.answers.split_off(keep_count) {
+            self.response_count += 1;
+            if !self.response_count.is_multiple_of(10) {
+                out.answers.push(response);
             }
         }
     }
@@ -162,15 +162,15 @@ impl Service<OneNode> for Layer {
         if self.bug == Some(Bug::ForgetsCalls) && call.sequence > Sequence(0) {
             call.sequence = Sequence(self.calls);
         }
-        let kept = out.answers.len();
+        let keep_count = out.answers.len();
         self.service.call(now, call, out);
-        self.lose(kept, out);
+        self.lose(keep_count, out);
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<OneNode>) {
-        let kept = out.answers.len();
+        let keep_count = out.answers.len();
         self.service.event(now, event, out);
-        self.lose(kept, out);
+        self.lose(keep_count, out);
     }
 }
 
@@ -216,7 +216,7 @@ impl Algorithm for OneNode {
             service: LogService::new(node, KeyValue::default(), Limits::default()),
             bug: *bug,
             calls: u64::from(boot.0) << 32,
-            answers: 0,
+            response_count: 0,
         }
     }
     fn draw(_: &Members, _: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Option<Bug> {
@@ -227,7 +227,7 @@ impl Algorithm for OneNode {
     }
 }
 
-fn alone() -> Settings {
+fn single_node() -> Settings {
     Settings {
         nodes: Some(1),
         ..Settings::default()
@@ -235,26 +235,26 @@ fn alone() -> Settings {
 }
 
 /// The property by which the first of 100 seeds finds the bug.
-fn found(bug: Bug) -> &'static str {
+fn violated_property(bug: Bug) -> &'static str {
     let plant = |options: &mut Option<Bug>| *options = Some(bug);
-    let found = first_violation::<OneNode>(0..100, &alone(), &plant);
-    println!("{bug:?}: {found:?}");
-    found.expect("it survives 100 seeds").1
+    let violation = first_violation::<OneNode>(0..100, &single_node(), &plant);
+    println!("{bug:?}: {violation:?}");
+    violation.expect("it survives 100 seeds").1
 }
 
 #[test]
 fn a_correct_service_passes() {
-    hold::<OneNode>(0..300, &alone(), &|_| {});
+    hold::<OneNode>(0..300, &single_node(), &|_| {});
 }
 
 /// A client whose response was lost retries its call, as sessions do on real nodes.
 #[test]
 fn a_service_that_executes_retried_calls_twice_is_found() {
-    assert_eq!(found(Bug::ForgetsCalls), "linearizability");
+    assert_eq!(violated_property(Bug::ForgetsCalls), "linearizability");
 }
 
 /// The clients still make progress, because they continue after the timeout.
 #[test]
 fn a_service_that_sometimes_does_not_respond_is_found() {
-    assert_eq!(found(Bug::LosesAnswers), "answers");
+    assert_eq!(violated_property(Bug::LosesAnswers), "answers");
 }

@@ -16,9 +16,9 @@ use std::{
 
 /// Runs one cluster at a time, because more processes would overload the machine and disturb
 /// elections.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+fn exclusive() -> MutexGuard<'static, ()> {
+    static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
+    CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -50,7 +50,7 @@ struct Printer {
 
 impl Printer {
     /// One client uses the printer. `victim` is killed meanwhile, or just before the client is done.
-    fn turn(&self, service: &Processes, victim: NodeId, is_killed_first: bool) {
+    fn use_printer(&self, service: &Processes, victim: NodeId, is_killed_first: bool) {
         let mut holder = service.listen(&["hold", "printer", "60"]);
         let token = token(&mut holder, "printer");
         let mut seen = self.seen.try_lock().expect("no other client holds it");
@@ -73,7 +73,7 @@ impl Printer {
 
 #[test]
 fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
-    let _alone = alone();
+    let _alone = exclusive();
     let service = start("kill");
     let printer = Printer::default();
     thread::scope(|scope| {
@@ -82,7 +82,7 @@ fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
             scope.spawn(move || {
                 for turn in 0..2 {
                     let victim = NODES[(client + turn) % 3];
-                    printer.turn(service, victim, turn % 2 == 0);
+                    printer.use_printer(service, victim, turn % 2 == 0);
                 }
             });
         }
@@ -93,7 +93,7 @@ fn no_two_hold_a_lock_concurrently_while_each_process_is_killed_in_turn() {
 
 #[test]
 fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
-    let _alone = alone();
+    let _alone = exclusive();
     let service = start("dead");
     let mut watch = service.listen(&["watch", "leader"]);
     assert!(next(&mut watch).starts_with("watching from "));
@@ -118,7 +118,7 @@ fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
 /// An operator need not wait for the end of a long lease.
 #[test]
 fn the_lock_of_a_lost_client_can_be_freed() {
-    let _alone = alone();
+    let _alone = exclusive();
     let service = start("freed");
     let mut lost = service.listen(&["hold", "backup", "3600"]);
     token(&mut lost, "backup");
@@ -138,7 +138,7 @@ fn signal(name: &str, client: &Listening) {
 /// The holder's lease expires unnoticed, and its later actions are rejected for their stale token.
 #[test]
 fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
-    let _alone = alone();
+    let _alone = exclusive();
     let service = start("stopped");
     let mut first = service.listen(&["hold", "disk", "2"]);
     let old = token(&mut first, "disk");
@@ -155,33 +155,36 @@ fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
 
 #[test]
 fn sessions_wait_in_line_and_outlive_all_processes() {
-    let _alone = alone();
+    let _alone = exclusive();
     let service = start("line");
-    let ask = |words: &[&str]| service.ask(words);
-    let [a, b, c] = ["a", "b", "c"].map(|_| ask(&["open", "60"]).unwrap());
-    let first = ask(&["lock", &a, "door"]).unwrap();
-    assert_eq!(ask(&["lock", &a, "door"]), Ok(first.clone()));
-    let rejected = ask(&["try-lock", &b, "door"]).unwrap_err();
+    let run_client = |words: &[&str]| service.ask(words);
+    let [a, b, c] = ["a", "b", "c"].map(|_| run_client(&["open", "60"]).unwrap());
+    let first = run_client(&["lock", &a, "door"]).unwrap();
+    assert_eq!(run_client(&["lock", &a, "door"]), Ok(first.clone()));
+    let rejected = run_client(&["try-lock", &b, "door"]).unwrap_err();
     assert!(rejected.contains(&format!("held under token {first}")));
     assert_eq!(
-        ask(&["lock", &b, "door"]),
+        run_client(&["lock", &b, "door"]),
         Ok("waiting, 0 before it".into())
     );
-    let waits = ask(&["try-lock", &b, "door"]).unwrap_err();
-    assert!(waits.contains("another session has the lock"), "{waits}");
+    let busy_error = run_client(&["try-lock", &b, "door"]).unwrap_err();
+    assert!(
+        busy_error.contains("another session has the lock"),
+        "{busy_error}"
+    );
     assert_eq!(
-        ask(&["lock", &c, "door"]),
+        run_client(&["lock", &c, "door"]),
         Ok("waiting, 1 before it".into())
     );
 
     NODES.iter().for_each(|node| service.kill(*node));
     NODES.iter().for_each(|node| service.run(*node));
-    ask(&["release", &a, "door"]).unwrap();
-    let second: u64 = ask(&["lock", &b, "door"]).unwrap().parse().unwrap();
+    run_client(&["release", &a, "door"]).unwrap();
+    let second: u64 = run_client(&["lock", &b, "door"]).unwrap().parse().unwrap();
     assert!(first.parse::<u64>().unwrap() < second);
-    ask(&["release", &c, "door"]).unwrap();
-    ask(&["close", &b]).unwrap();
-    let gone = ask(&["keep", &b]).unwrap_err();
-    assert!(gone.contains("no such session"), "{gone}");
-    ask(&["try-lock", &a, "door"]).unwrap();
+    run_client(&["release", &c, "door"]).unwrap();
+    run_client(&["close", &b]).unwrap();
+    let expired_error = run_client(&["keep", &b]).unwrap_err();
+    assert!(expired_error.contains("no such session"), "{expired_error}");
+    run_client(&["try-lock", &a, "door"]).unwrap();
 }

@@ -147,9 +147,12 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     nodes.start(1)?;
     nodes.start(2)?;
     let client = site.client()?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     fill(&client, (mebibytes << 20) / VALUE).await?;
-    println!("filled with {mebibytes} MiB in {:.1?}", begun.elapsed());
+    println!(
+        "filled with {mebibytes} MiB in {:.1?}",
+        started_at.elapsed()
+    );
 
     let load = Load::start(&client).await?;
     // Nodes 1 and 2 may still be storing the initial state.
@@ -158,7 +161,7 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
     tokio::time::sleep(Duration::from_secs(10)).await;
     println!("before  {}", load.take());
     println!("memory of nodes 1, 2: {}", nodes.memory());
-    let begun = Instant::now();
+    let started_at = Instant::now();
     nodes.start(3)?;
     let mut arrived = None;
     loop {
@@ -167,23 +170,23 @@ async fn drive(mebibytes: usize) -> Result<(), Box<dyn Error>> {
             continue;
         };
         if number(&text, "received") > Some(0) {
-            arrived.get_or_insert(begun.elapsed());
+            arrived.get_or_insert(started_at.elapsed());
         }
         let leader = client.inspect(NodeId(1), TIMEOUT).await?;
-        if let Some(own) = number(&text, "applied")
+        if let Some(node_applied) = number(&text, "applied")
             && let Some(leader) = number(&leader, "applied")
-            && own + NEAR > leader
+            && node_applied + NEAR > leader
         {
             break;
         }
     }
-    let took = begun.elapsed();
+    let elapsed = started_at.elapsed();
     println!("during  {}", load.take());
     match arrived {
         Some(arrived) => print!("node 3 has the snapshot after {arrived:.1?}"),
         None => print!("node 3 got no snapshot"),
     }
-    println!(", and caught up after {took:.1?}");
+    println!(", and caught up after {elapsed:.1?}");
     tokio::time::sleep(Duration::from_secs(5)).await;
     println!("after   {}", load.take());
     println!("memory of nodes 1, 2, 3: {}", nodes.memory());
@@ -245,11 +248,11 @@ impl Load {
                 let mut body = vec![0; 256];
                 body[..4].copy_from_slice(&(u32::MAX - number).to_le_bytes());
                 while !stopping.load(Relaxed) {
-                    let begun = Instant::now();
+                    let started_at = Instant::now();
                     if let Err(error) = session.call(body.clone()).await {
                         eprintln!("a client's call: {error}");
                     }
-                    waited.lock().expect("no panic").push(begun.elapsed());
+                    waited.lock().expect("no panic").push(started_at.elapsed());
                 }
             });
         }

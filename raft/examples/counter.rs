@@ -23,7 +23,7 @@ fn number(text: &[u8]) -> Option<u64> {
 impl StateMachine for Counter {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         // A rejection is an ordinary response, and must be the same on every replica.
-        let Some(sum) = number(command).and_then(|more| self.0.checked_add(more)) else {
+        let Some(sum) = number(command).and_then(|increment| self.0.checked_add(increment)) else {
             return format!("rejected: the counter stays at {}", self.0).into();
         };
         self.0 = sum;

@@ -86,7 +86,7 @@ impl Application for Queue {
             Command::Finish(number) => {
                 return self.waiting.remove_entry(&number).into_iter().collect();
             }
-            Command::Raise(by) => self.last += by,
+            Command::Raise(amount) => self.last += amount,
         }
         Jobs::new()
     }
@@ -110,15 +110,15 @@ where
     shell.args(["-c", &job]).env("JOB", number.to_string());
     shell.env("EPOCH", epoch.to_string()).stdin(Stdio::null());
     let status = shell.status().await;
-    let status = status.map_err(|why| format!("job {number} cannot be started: {why}"))?;
+    let status = status.map_err(|error| format!("job {number} cannot be started: {error}"))?;
     if !status.success() {
         return Err(format!("job {number} has failed: {status}").into());
     }
     // The job has had its effect, so retry only the report: returning an error would run the job
     // again. `Finish` is idempotent, and also reaches a new leader.
     while let Err(error) = finish(&Command::Finish(number)).await {
-        let why = net_quic::explain(&error);
-        tracing::warn!("job {number} succeeded; retrying to record that: {why}");
+        let reason = net_quic::explain(&error);
+        tracing::warn!("job {number} succeeded; retrying to record that: {reason}");
         sleep(RETRY).await;
     }
     // `println!` would panic if the terminal is closed, and block a thread of the node if the
@@ -203,8 +203,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Failure> {
         _ => {
             // The offset grows at each restore by more than the number of jobs added in between,
             // provided that less than one job is added per millisecond.
-            let by = UNIX_EPOCH.elapsed()?.as_millis() as u64;
-            queue.call(&Command::Raise(by)).await?
+            let amount = UNIX_EPOCH.elapsed()?.as_millis() as u64;
+            queue.call(&Command::Raise(amount)).await?
         }
     };
     for (number, job) in jobs {

@@ -93,7 +93,11 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
             let mut steps = Vec::from(steps);
             let mut store = store.await?;
             if let Some(name) = words.get(3) {
-                steps.extend(store.once(name, words[..3].join(" ")).await?);
+                steps.extend(
+                    store
+                        .deduplication_steps(name, words[..3].join(" "))
+                        .await?,
+                );
             }
             store.transact(steps).await
         }
@@ -148,7 +152,11 @@ impl Store {
     /// The steps that record a transfer's name in the store, so that it happens only once. The
     /// session deduplicates retries only within this process; without the name, a later process
     /// could not tell whether the money was moved.
-    async fn once(&mut self, name: &str, what: String) -> Result<[Step; 2], Box<dyn Error>> {
+    async fn deduplication_steps(
+        &mut self,
+        name: &str,
+        description: String,
+    ) -> Result<[Step; 2], Box<dyn Error>> {
         let key = Bytes::from(format!("moved/{name}"));
         let steps = [
             Step::Expect {
@@ -157,7 +165,7 @@ impl Store {
             },
             Step::Put {
                 key: key.clone(),
-                value: what.into(),
+                value: description.into(),
             },
         ];
         let items = self.read(&[key]).await?;

@@ -32,12 +32,12 @@ fn resource(event: Event) -> Option<Request> {
 
 /// Runs until no message is in flight. Returns how many transactions have finished.
 fn settle(nodes: &mut Bare<TwoPhase>) -> u64 {
-    let mut ended = 0;
+    let mut ended_count = 0;
     nodes.settle(|_, event| {
-        ended += u64::from(matches!(event, Event::Ended { .. }));
+        ended_count += u64::from(matches!(event, Event::Ended { .. }));
         resource(event)
     });
-    ended
+    ended_count
 }
 
 fn transact(nodes: &mut Bare<TwoPhase>, count: u64, work: &Bytes) {
@@ -79,21 +79,24 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
         transact(&mut nodes, 200, &small);
         let early = measured(&mut nodes, 100, &small);
         transact(&mut nodes, 1_000, &small);
-        let late = measured(&mut nodes, 100, &small);
+        let steady_state = measured(&mut nodes, 100, &small);
         println!(
             "{presumption:?}: {} allocations of {} bytes each",
-            late.allocations / 100,
-            late.bytes_allocated / 100
+            steady_state.allocations / 100,
+            steady_state.bytes_allocated / 100
         );
-        assert_eq!(early.allocations, late.allocations, "{presumption:?}");
         assert_eq!(
-            late.bytes_allocated, late.bytes_deallocated,
+            early.allocations, steady_state.allocations,
+            "{presumption:?}"
+        );
+        assert_eq!(
+            steady_state.bytes_allocated, steady_state.bytes_deallocated,
             "{presumption:?}"
         );
         // The work is shared from the request to the resource, never copied.
         let heavy = measured(&mut nodes, 100, &large);
         assert_eq!(
-            heavy.bytes_allocated, late.bytes_allocated,
+            heavy.bytes_allocated, steady_state.bytes_allocated,
             "{presumption:?}"
         );
     }

@@ -261,7 +261,7 @@ impl Claim {
     /// The disk's standing in one log.
     #[must_use]
     pub fn standing_in(&self, log: u16) -> Standing {
-        let listed = self.logs.iter().find(|(listed, _)| *listed == log);
-        listed.map_or(self.standing, |(_, index)| Standing::Added(*index))
+        let listed_log = self.logs.iter().find(|(listed_log, _)| *listed_log == log);
+        listed_log.map_or(self.standing, |(_, index)| Standing::Added(*index))
     }
 }

@@ -64,7 +64,7 @@ pub fn admit(
     // have been added by an entry that this node lacks, and may even lead.
     let mut listings = rosters
         .iter()
-        .filter_map(|roster| Listing::of(roster, peer));
+        .filter_map(|roster| Listing::from_roster(roster, peer));
     listings.try_for_each(|listing| admit_in_log(listing, claim, history))
 }
 
@@ -87,7 +87,7 @@ impl Listing {
         committed: Index::ZERO,
     };
 
-    fn of(roster: &Roster, peer: NodeId) -> Option<Self> {
+    fn from_roster(roster: &Roster, peer: NodeId) -> Option<Self> {
         let member = roster.members.find(peer)?;
         let mut learners = roster.members.learners.iter();
         Some(Self {

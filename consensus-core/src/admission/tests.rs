@@ -84,14 +84,16 @@ fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
         (OwnDisk::replacement(SECOND), 2, 5),
         (OwnDisk::replacement(THIRD), 5, 7),
     ];
-    for (place, (index, members)) in history.iter().enumerate() {
+    for (position, (index, members)) in history.iter().enumerate() {
         let receiver = Roster::new(*index, members.clone(), *index, Initial);
         for (disk, added_at, lost_at) in disks {
             for length in 1..=lost_at {
-                let own = history[..length].iter().map(|(index, it)| (*index, it));
-                let standing = disk.standing(PEER, own, Index(u64::MAX));
+                let own_history = history[..length]
+                    .iter()
+                    .map(|(index, members)| (*index, members));
+                let standing = disk.standing(PEER, own_history, Index(u64::MAX));
                 let is_meant = disk.is_in(PEER, *index, members);
-                let is_later = place < added_at && added_at < length;
+                let is_later = position < added_at && added_at < length;
                 let expected = members.find(PEER).is_none() || is_meant || is_later;
                 for bootstrap in [None, Some(FIRST)] {
                     let (claim, rosters) = (Claim::new(disk.id(), standing), [receiver.clone()]);
@@ -117,15 +119,15 @@ fn an_uncommitted_membership_at_a_higher_index_does_not_outrank_a_claim() {
 #[test]
 fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
     let (second, third) = (added(SECOND, 30), added(THIRD, 50));
-    for behind in [roster(voter(UNNAMED), 0, 5), roster(voter(SECOND), 30, 35)] {
-        assert_eq!(check(&behind, &third, Some(&second)), Ok(()));
-        assert_eq!(check(&behind, &second, Some(&third)), Err(OtherDisk));
+    for lagging in [roster(voter(UNNAMED), 0, 5), roster(voter(SECOND), 30, 35)] {
+        assert_eq!(check(&lagging, &third, Some(&second)), Ok(()));
+        assert_eq!(check(&lagging, &second, Some(&third)), Err(OtherDisk));
         assert_eq!(
-            check(&behind, &added(SECOND, 50), Some(&third)),
+            check(&lagging, &added(SECOND, 50), Some(&third)),
             Err(OtherDisk)
         );
         // After a restart, a disk may claim a lower index than before.
-        assert_eq!(check(&behind, &added(THIRD, 40), Some(&third)), Ok(()));
+        assert_eq!(check(&lagging, &added(THIRD, 40), Some(&third)), Ok(()));
     }
     // The log has passed that claim, and has added the second disk again.
     assert_eq!(
@@ -204,13 +206,13 @@ fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
         };
         (1..).zip(standings).map(roster).collect::<Vec<_>>()
     };
-    let behind = shards([Initial; 2], &voter(SECOND));
+    let lagging = shards([Initial; 2], &voter(SECOND));
     let admits = |standings| {
         let claim = Claim::of(
             OwnDisk::replacement(THIRD),
             &shards(standings, &voter(THIRD)),
         );
-        let admitted = admit(Some(&behind), PEER, &claim, PeerHistory::default());
+        let admitted = admit(Some(&lagging), PEER, &claim, PeerHistory::default());
         (claim.standing, admitted.is_ok())
     };
     let (early, late, all) = (Added(Index(20)), Added(Index(50)), Added(Index::ZERO));
@@ -249,8 +251,10 @@ fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
 fn a_disk_claims_only_committed_indexes() {
     let history = two_readmissions();
     let standing = |disk: OwnDisk, length: usize, committed| {
-        let own = history[..length].iter().map(|(index, it)| (*index, it));
-        disk.standing(PEER, own, Index(committed))
+        let own_history = history[..length]
+            .iter()
+            .map(|(index, members)| (*index, members));
+        disk.standing(PEER, own_history, Index(committed))
     };
     let second = OwnDisk::replacement(SECOND);
     assert_eq!(standing(second, 3, 19), Added(Index::ZERO));

@@ -14,7 +14,7 @@ use alloc::{collections::BTreeMap, string::String};
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Outcomes {
     first: BTreeMap<Transaction, (NodeId, Outcome)>,
-    each: BTreeMap<(Transaction, NodeId), Outcome>,
+    by_node: BTreeMap<(Transaction, NodeId), Outcome>,
 }
 
 /// A violation: a transaction has two outcomes, or money was created or lost.
@@ -73,21 +73,21 @@ impl Outcomes {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Broken> {
-        let own = *self.each.entry((transaction, node)).or_insert(outcome);
-        if own != outcome {
+        let node_outcome = *self.by_node.entry((transaction, node)).or_insert(outcome);
+        if node_outcome != outcome {
             return Err(Broken::Stability {
                 transaction,
                 node,
-                first: own,
+                first: node_outcome,
                 then: outcome,
             });
         }
-        let (at, first) = *self.first.entry(transaction).or_insert((node, outcome));
+        let (first_node, first) = *self.first.entry(transaction).or_insert((node, outcome));
         if first != outcome {
             return Err(Broken::Agreement {
                 transaction,
                 first,
-                at,
+                at: first_node,
                 then: outcome,
                 and: node,
             });
@@ -104,33 +104,33 @@ impl Outcomes {
     /// The number of transactions that ended with `outcome`.
     #[must_use]
     pub fn count(&self, outcome: Outcome) -> usize {
-        let ended = self.first.values();
-        ended.filter(|(_, ended)| *ended == outcome).count()
+        let outcomes = self.first.values();
+        outcomes.filter(|(_, actual)| *actual == outcome).count()
     }
 }
 
 /// Checks that transfers neither created nor lost money.
 ///
-/// `endowed` is the expected total, including any deposits and withdrawals. `accounts` yields the
-/// committed balance of every account. `in_doubt` yields debits minus credits for every transfer
-/// that is applied on some of its participants but not yet on all.
+/// `initial_total` is the expected total, including any deposits and withdrawals. `accounts` yields
+/// the committed balance of every account. `in_doubt` yields debits minus credits for every
+/// transfer that is applied on some of its participants but not yet on all.
 ///
 /// # Errors
 /// [`Broken::Total`] if the totals differ.
 pub fn conserved(
-    endowed: i128,
+    initial_total: i128,
     accounts: impl IntoIterator<Item = i128>,
     in_doubt: impl IntoIterator<Item = i128>,
 ) -> Result<(), Broken> {
-    let found: i128 = accounts.into_iter().sum();
+    let total: i128 = accounts.into_iter().sum();
     let in_doubt: i128 = in_doubt.into_iter().sum();
-    let difference = found + in_doubt - endowed;
+    let difference = total + in_doubt - initial_total;
     if difference == 0 {
         return Ok(());
     }
     Err(Broken::Total {
-        endowed,
-        found,
+        endowed: initial_total,
+        found: total,
         in_doubt,
         note: if difference > 0 {
             alloc::format!("{difference} came from nowhere")

@@ -77,33 +77,34 @@ impl Graph<'_> {
 
     /// Ignores an edge from a transaction to itself: a transaction may read a list and then append
     /// the next element.
-    fn edge(&mut self, first: usize, then: usize, why: Edge) {
-        if first != then {
-            self.before[first].push((then, why));
+    fn edge(&mut self, first: usize, to: usize, kind: Edge) {
+        if first != to {
+            self.before[first].push((to, kind));
         }
     }
 
     fn order_by_time(&mut self) {
         let returned = self.entries.iter().enumerate();
-        let returned = returned.filter_map(|(place, entry)| Some((entry.returned?, place)));
+        let returned =
+            returned.filter_map(|(entry_index, entry)| Some((entry.returned?, entry_index)));
         let mut returned: Vec<(Time, usize)> = returned.collect();
         returned.sort_unstable();
         // Chain one point per response, in time order. Every transaction that had returned by then
         // precedes it.
         let mut points: Vec<(Time, usize)> = Vec::with_capacity(returned.len());
-        for (at, place) in returned {
+        for (returned_at, entry_index) in returned {
             let point = self.point();
             if let Some((_, last)) = points.last() {
                 self.edge(*last, point, Edge::Time);
             }
-            self.edge(place, point, Edge::Time);
-            points.push((at, point));
+            self.edge(entry_index, point, Edge::Time);
+            points.push((returned_at, point));
         }
-        for place in 0..self.entries.len() {
-            let invoked = self.entries[place].invoked;
-            let ended = points.partition_point(|(at, _)| *at < invoked);
-            if let Some((_, point)) = ended.checked_sub(1).map(|last| points[last]) {
-                self.edge(point, place, Edge::Time);
+        for entry_index in 0..self.entries.len() {
+            let invoked = self.entries[entry_index].invoked;
+            let returned_count = points.partition_point(|(returned_at, _)| *returned_at < invoked);
+            if let Some((_, point)) = returned_count.checked_sub(1).map(|last| points[last]) {
+                self.edge(point, entry_index, Edge::Time);
             }
         }
     }
@@ -111,34 +112,34 @@ impl Graph<'_> {
     /// A cycle, if there is one: its points, each with the edge to the next.
     fn cycle(&self) -> Option<Vec<(usize, Edge)>> {
         #[derive(Clone, Copy, PartialEq)]
-        enum Seen {
+        enum VisitState {
             No,
             OnPath,
             Done,
         }
-        let mut seen = vec![Seen::No; self.before.len()];
+        let mut seen = vec![VisitState::No; self.before.len()];
         for start in 0..self.before.len() {
-            if seen[start] != Seen::No {
+            if seen[start] != VisitState::No {
                 continue;
             }
-            seen[start] = Seen::OnPath;
+            seen[start] = VisitState::OnPath;
             // Points on the path, each with the number of the edge that is followed next.
             let mut path = vec![(start, 0)];
             while let Some((point, next)) = path.last_mut() {
-                let Some((then, _)) = self.before[*point].get(*next).copied() else {
-                    seen[*point] = Seen::Done;
+                let Some((neighbor, _)) = self.before[*point].get(*next).copied() else {
+                    seen[*point] = VisitState::Done;
                     path.pop();
                     continue;
                 };
                 *next += 1;
-                match seen[then] {
-                    Seen::Done => {}
-                    Seen::No => {
-                        seen[then] = Seen::OnPath;
-                        path.push((then, 0));
+                match seen[neighbor] {
+                    VisitState::Done => {}
+                    VisitState::No => {
+                        seen[neighbor] = VisitState::OnPath;
+                        path.push((neighbor, 0));
                     }
-                    Seen::OnPath => {
-                        let cycle = path.iter().skip_while(|(point, _)| *point != then);
+                    VisitState::OnPath => {
+                        let cycle = path.iter().skip_while(|(point, _)| *point != neighbor);
                         let edges =
                             cycle.map(|(point, next)| (*point, self.before[*point][next - 1].1));
                         return Some(edges.collect());
@@ -154,7 +155,8 @@ impl Graph<'_> {
         for (point, edge) in cycle {
             if let Some(entry) = self.entries.get(*point) {
                 let returned = entry.returned;
-                let returned = returned.map_or_else(|| "unknown".into(), |at| at.to_string());
+                let returned = returned
+                    .map_or_else(|| "unknown".into(), |returned_at| returned_at.to_string());
                 let span = format!("{} [{}, {returned}]", entry.element, entry.invoked);
                 text.push_str(&span);
                 text.push_str(&match edge {
@@ -169,14 +171,14 @@ impl Graph<'_> {
 }
 
 /// Graph points at the end of the longest prefix of a list that any transaction has read.
-struct Ends {
+struct PrefixPoints {
     /// After the transactions that read the whole prefix and appended nothing.
     end: usize,
     /// After the transaction that read the whole prefix and then appended to the list.
     rest: usize,
     /// The transactions that appended its elements, in order, and as a set.
     writers: Vec<usize>,
-    known: BTreeSet<usize>,
+    seen_writers: BTreeSet<usize>,
     /// The last transaction found that read the whole prefix and then appended to the list.
     last: Option<usize>,
 }
@@ -186,25 +188,28 @@ struct Ends {
 /// # Errors
 /// The transactions that no order explains, or the lists that contradict each other.
 pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
-    let mut places = BTreeMap::new();
-    for (place, entry) in entries.iter().enumerate() {
-        if places.insert(entry.element, place).is_some() {
+    let mut index_by_element = BTreeMap::new();
+    for (entry_index, entry) in entries.iter().enumerate() {
+        if index_by_element
+            .insert(entry.element, entry_index)
+            .is_some()
+        {
             return Err(broken(format!("element {} is not unique", entry.element)));
         }
     }
     let mut longest: BTreeMap<u64, &[u64]> = BTreeMap::new();
     for (key, list) in entries.iter().flat_map(|entry| &entry.read) {
-        let known = longest.entry(*key).or_default();
-        let (short, long) = match list.len() > known.len() {
-            true => (*known, &list[..]),
-            false => (&list[..], *known),
+        let longest_list = longest.entry(*key).or_default();
+        let (short, long) = match list.len() > longest_list.len() {
+            true => (*longest_list, &list[..]),
+            false => (&list[..], *longest_list),
         };
         if !long.starts_with(short) {
             return Err(broken(format!(
                 "key {key} held {short:?}, and {long:?} at another time"
             )));
         }
-        *known = long;
+        *longest_list = long;
     }
     let mut graph = Graph {
         entries,
@@ -213,21 +218,21 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
     // For each key, the points after the last element that was read.
     let mut ends = BTreeMap::new();
     // A transaction with unknown outcome has taken effect if an element of it was read.
-    let mut happened: Vec<bool> = entries
+    let mut took_effect: Vec<bool> = entries
         .iter()
         .map(|entry| entry.returned.is_some())
         .collect();
     for (key, list) in &longest {
-        let (mut writers, mut known) = (Vec::with_capacity(list.len()), BTreeSet::new());
+        let (mut writers, mut seen_writers) = (Vec::with_capacity(list.len()), BTreeSet::new());
         for element in *list {
-            let writer = places.get(element).copied();
+            let writer = index_by_element.get(element).copied();
             let writer = writer.filter(|writer| entries[*writer].appended.contains(key));
-            let Some(writer) = writer.filter(|writer| known.insert(*writer)) else {
+            let Some(writer) = writer.filter(|writer| seen_writers.insert(*writer)) else {
                 return Err(broken(format!(
                     "key {key} holds {element}, which was not appended to it, or twice: {list:?}"
                 )));
             };
-            happened[writer] = true;
+            took_effect[writer] = true;
             writers.push(writer);
         }
         let end = graph.point();
@@ -241,18 +246,20 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         graph.edge(end, rest, Edge::Key(*key));
         ends.insert(
             *key,
-            Ends {
+            PrefixPoints {
                 end,
                 rest,
                 writers,
-                known,
+                seen_writers,
                 last: None,
             },
         );
     }
     let places_and_entries = entries.iter().enumerate();
-    for (place, entry) in places_and_entries.filter(|(place, _)| happened[*place]) {
-        let mut whole = BTreeSet::new();
+    for (entry_index, entry) in
+        places_and_entries.filter(|(entry_index, _)| took_effect[*entry_index])
+    {
+        let mut fully_read_keys = BTreeSet::new();
         for (key, list) in &entry.read {
             let Some(ends) = ends.get(key) else {
                 continue;
@@ -265,34 +272,36 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
                 )));
             }
             if let Some(last) = list.len().checked_sub(1) {
-                graph.edge(ends.writers[last], place, Edge::Key(*key));
+                graph.edge(ends.writers[last], entry_index, Edge::Key(*key));
             }
             match ends.writers.get(list.len()) {
-                Some(next) => graph.edge(place, *next, Edge::Key(*key)),
-                None if entry.appended.contains(key) && !ends.known.contains(&place) => {
-                    whole.insert(*key);
+                Some(next) => graph.edge(entry_index, *next, Edge::Key(*key)),
+                None if entry.appended.contains(key)
+                    && !ends.seen_writers.contains(&entry_index) =>
+                {
+                    fully_read_keys.insert(*key);
                 }
-                None => graph.edge(place, ends.end, Edge::Key(*key)),
+                None => graph.edge(entry_index, ends.end, Edge::Key(*key)),
             }
         }
         for key in &entry.appended {
             // An append that no client read comes after all elements that were read.
             let Some(ends) = ends
                 .get_mut(key)
-                .filter(|ends| !ends.known.contains(&place))
+                .filter(|ends| !ends.seen_writers.contains(&entry_index))
             else {
                 continue;
             };
-            if !whole.contains(key) {
-                graph.edge(ends.rest, place, Edge::Key(*key));
+            if !fully_read_keys.contains(key) {
+                graph.edge(ends.rest, entry_index, Edge::Key(*key));
                 continue;
             }
-            graph.edge(ends.end, place, Edge::Key(*key));
-            graph.edge(place, ends.rest, Edge::Key(*key));
+            graph.edge(ends.end, entry_index, Edge::Key(*key));
+            graph.edge(entry_index, ends.rest, Edge::Key(*key));
             // Each of two such transactions would have to be the first to append.
-            if let Some(other) = ends.last.replace(place) {
-                graph.edge(place, other, Edge::Key(*key));
-                graph.edge(other, place, Edge::Key(*key));
+            if let Some(other) = ends.last.replace(entry_index) {
+                graph.edge(entry_index, other, Edge::Key(*key));
+                graph.edge(other, entry_index, Edge::Key(*key));
             }
         }
     }
@@ -339,15 +348,15 @@ mod tests {
 
     #[test]
     fn a_list_may_be_read_and_appended_to_in_one_transaction() {
-        let one = entry(1, (1, 9), &[1], &[(1, &[])]);
+        let single = entry(1, (1, 9), &[1], &[(1, &[])]);
         let reader = entry(2, (1, 9), &[], &[(1, &[])]);
         let writer = entry(3, (1, 9), &[1], &[]);
-        assert_eq!(check(&[one.clone(), reader, writer]), Ok(3));
+        assert_eq!(check(&[single.clone(), reader, writer]), Ok(3));
         // Only one of them can have found the list empty.
         let other = entry(4, (1, 9), &[1], &[(1, &[])]);
-        assert!(check(&[one.clone(), other]).is_err());
+        assert!(check(&[single.clone(), other]).is_err());
         // No later transaction can find it empty.
-        assert!(check(&[one, entry(5, (10, 11), &[], &[(1, &[])])]).is_err());
+        assert!(check(&[single, entry(5, (10, 11), &[], &[(1, &[])])]).is_err());
     }
 
     #[test]
@@ -386,15 +395,15 @@ mod tests {
 
     #[test]
     fn an_outdated_read_is_found() {
-        let late = |invoked| {
+        let history_invoked_at = |invoked| {
             [
                 entry(1, (1, 2), &[1], &[]),
                 entry(2, (invoked, 9), &[], &[(1, &[])]),
                 entry(3, (10, 11), &[], &[(1, &[1])]),
             ]
         };
-        assert_eq!(check(&late(2)), Ok(3));
-        assert!(check(&late(3)).is_err());
+        assert_eq!(check(&history_invoked_at(2)), Ok(3));
+        assert!(check(&history_invoked_at(3)).is_err());
     }
 
     #[test]

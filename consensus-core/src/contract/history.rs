@@ -75,9 +75,9 @@ impl History {
                     previous: run.previous(),
                     kind: EntryKind::Noop,
                 };
-                let mut nothing = crate::log::Commands::default();
-                run.iter().for_each(|_| nothing.push(b""));
-                *run = nothing.place(place);
+                let mut no_commands = crate::log::Commands::default();
+                run.iter().for_each(|_| no_commands.push(b""));
+                *run = no_commands.place(place);
             }
         }
         self

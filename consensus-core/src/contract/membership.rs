@@ -49,10 +49,16 @@ impl Membership {
         change: &MemberChange,
         caught_up: &impl Fn(NodeId) -> bool,
     ) -> Result<(), Reason> {
-        let known = |it: &Self, node| it.voters.iter().chain(&it.learners).any(|m| m.node == node);
+        let contains = |membership: &Self, node| {
+            membership
+                .voters
+                .iter()
+                .chain(&membership.learners)
+                .any(|m| m.node == node)
+        };
         match change {
             MemberChange::AddLearner(member) => {
-                if member.node.0 == 0 || known(self, member.node) {
+                if member.node.0 == 0 || contains(self, member.node) {
                     return Err(Reason::Impossible);
                 }
                 self.learners.push(member.clone());
@@ -141,8 +147,8 @@ impl Manifest {
     /// yet. The index is that of its entry if known, and otherwise the snapshot's.
     #[must_use]
     pub fn newest(&self) -> (Index, &Membership) {
-        let coming = self.coming.last();
-        coming.map_or((self.index, &self.members), |(entry, members)| {
+        let newest_pending = self.coming.last();
+        newest_pending.map_or((self.index, &self.members), |(entry, members)| {
             (*entry, members)
         })
     }

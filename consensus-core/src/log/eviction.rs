@@ -68,7 +68,7 @@ pub struct Eviction {
     /// The payload bytes that the placeholders stand for.
     evicted_bytes: usize,
     /// The placeholders that the last flush needed, in that order.
-    wanted: Vec<(Run, Consumer)>,
+    requested: Vec<(Run, Consumer)>,
     cache: VecDeque<Cached>,
     is_delivery_paused: bool,
 }
@@ -84,7 +84,7 @@ impl Default for Eviction {
 pub struct ReadBack {
     records: RangeInclusive<Lsn>,
     entries: RangeInclusive<Index>,
-    found: Vec<Run>,
+    loaded: Vec<Run>,
 }
 
 impl ReadBack {
@@ -97,7 +97,7 @@ impl ReadBack {
     /// Adds the [entries](crate::Algorithm::entries) of one of the records.
     pub fn add(&mut self, run: &Run) {
         let entries = *self.entries.start()..self.entries.end().next();
-        self.found.extend(run.cut(entries));
+        self.loaded.extend(run.cut(entries));
     }
 
     /// The entries of `placeholder` as one run, or the first index that was not found.
@@ -105,7 +105,7 @@ impl ReadBack {
         let mut commands = Commands::with_room(placeholder.payload_bytes());
         let (mut next, end) = (placeholder.first(), placeholder.last().next());
         // The records of a placeholder are in the order of their entries, so one pass finds all.
-        for run in &self.found {
+        for run in &self.loaded {
             if run.first() <= next
                 && (run.epoch(), run.kind()) == (placeholder.epoch(), placeholder.kind())
                 && let Some(part) = run.cut(next..end)
@@ -159,13 +159,13 @@ impl Eviction {
     #[inline]
     #[must_use]
     pub fn wanted(&self) -> Option<ReadBack> {
-        let mut wanted = self.wanted.iter();
-        let (placeholder, _) = wanted.find(|(_, by)| self.may_serve(*by))?;
+        let mut requests = self.requested.iter();
+        let (placeholder, _) = requests.find(|(_, requester)| self.may_serve(*requester))?;
         let (records, entries) = placeholder.evicted_from()?;
         Some(ReadBack {
             records,
             entries,
-            found: Vec::new(),
+            loaded: Vec::new(),
         })
     }
 
@@ -177,9 +177,9 @@ impl Eviction {
     pub fn load(&mut self, read: &ReadBack) -> Result<(), MissingEntry> {
         let source = Some((read.records.clone(), read.entries.clone()));
         // Several followers may wait for the same placeholder. All slices end at the same entry.
-        let wanted = self.wanted.iter().map(|(placeholder, _)| placeholder);
-        let wanted = wanted.filter(|placeholder| placeholder.evicted_from() == source);
-        let Some(placeholder) = wanted.min_by_key(|placeholder| placeholder.first()) else {
+        let requests = self.requested.iter().map(|(placeholder, _)| placeholder);
+        let requests = requests.filter(|placeholder| placeholder.evicted_from() == source);
+        let Some(placeholder) = requests.min_by_key(|placeholder| placeholder.first()) else {
             return Ok(());
         };
         let run = read.assemble(placeholder).map_err(|index| MissingEntry {
@@ -187,7 +187,7 @@ impl Eviction {
             first: *read.records.start(),
             last: *read.records.end(),
         })?;
-        self.wanted.clear();
+        self.requested.clear();
         if self.cache.len() == CACHED_RUNS_MAX {
             self.cache.pop_front();
         }
@@ -211,7 +211,7 @@ impl Eviction {
             newest: Index::ZERO,
             placeholders: 0,
             evicted_bytes: 0,
-            wanted: Vec::new(),
+            requested: Vec::new(),
             cache: VecDeque::new(),
             is_delivery_paused: false,
         }
@@ -271,7 +271,7 @@ impl Eviction {
     /// Call at the start of a flush, which asks again for the entries that it still needs.
     #[inline]
     pub fn begin_flush(&mut self) {
-        self.wanted.clear();
+        self.requested.clear();
     }
 
     /// Call at the end of a flush. Evicts the oldest commands while the log exceeds its limit, but
@@ -306,10 +306,10 @@ impl Eviction {
     ) -> bool {
         // Other kinds of entry are few and small, and recovery and elections read memberships.
         let has_commands = |run: &Run| run.kind() == EntryKind::Command && !run.is_evicted();
-        let may_evict = |held: &T| held.run().last() <= through && held.lsn() <= durable;
-        let mut start = runs.partition_point(|held| held.run().last() < self.next);
-        while let Some(held) = runs.get(start).filter(|held| !has_commands(held.run())) {
-            self.next = held.run().last().next();
+        let may_evict = |stored: &T| stored.run().last() <= through && stored.lsn() <= durable;
+        let mut start = runs.partition_point(|stored| stored.run().last() < self.next);
+        while let Some(stored) = runs.get(start).filter(|stored| !has_commands(stored.run())) {
+            self.next = stored.run().last().next();
             start += 1;
         }
         if !runs.get(start).is_some_and(may_evict) {
@@ -384,7 +384,7 @@ impl Eviction {
         let may_serve = self.may_serve(consumer);
         let Some(cached) = self.cache.iter_mut().find(has_entry).filter(|_| may_serve) else {
             let rest = run.cut(from..run.last().next())?;
-            self.wanted.push((rest, consumer));
+            self.requested.push((rest, consumer));
             return None;
         };
         let part = cached.run.cut(entries)?.beginning(bytes_max);
@@ -402,7 +402,7 @@ impl Eviction {
         mut deliver: impl FnMut(Run),
     ) -> Index {
         let mut next = from;
-        let start = runs.partition_point(|held| held.run().last() < from);
+        let start = runs.partition_point(|stored| stored.run().last() < from);
         for run in runs.range(start..).map(T::run) {
             while next <= to.min(run.last()) {
                 let Some(part) = self.read_for(Consumer::Application, run, (next, to), usize::MAX)

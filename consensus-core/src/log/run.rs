@@ -53,13 +53,13 @@ pub struct Place {
 pub struct Commands {
     /// The concatenated payloads.
     payloads: Vec<u8>,
-    ends: Ends,
+    ends: EndOffsets,
 }
 
 /// The end offset of every payload except the last. A single command, the usual case for a client
 /// that waits for each response, thus needs no allocation for offsets.
 #[derive(Clone, PartialEq, Eq, Hash, Default)]
-enum Ends {
+enum EndOffsets {
     /// There are no payloads.
     #[default]
     None,
@@ -67,7 +67,7 @@ enum Ends {
     Before(Vec<u32>),
 }
 
-impl Ends {
+impl EndOffsets {
     #[inline]
     fn inner(&self) -> &[u32] {
         match self {
@@ -94,7 +94,7 @@ impl Commands {
     pub fn with_room(bytes: usize) -> Self {
         Self {
             payloads: Vec::with_capacity(bytes),
-            ends: Ends::None,
+            ends: EndOffsets::None,
         }
     }
 
@@ -125,8 +125,8 @@ impl Commands {
     pub fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let end = self.payloads.len() as u32;
         match &mut self.ends {
-            Ends::None => self.ends = Ends::Before(Vec::new()),
-            Ends::Before(ends) => ends.push(end),
+            EndOffsets::None => self.ends = EndOffsets::Before(Vec::new()),
+            EndOffsets::Before(ends) => ends.push(end),
         }
         write(&mut self.payloads);
         self.check_bound();
@@ -135,16 +135,16 @@ impl Commands {
     /// Appends all commands of `other`.
     #[inline]
     pub fn append(&mut self, other: Self) {
-        let Ends::Before(ends) = &mut self.ends else {
+        let EndOffsets::Before(ends) = &mut self.ends else {
             *self = other;
             return;
         };
-        let Ends::Before(more) = other.ends else {
+        let EndOffsets::Before(other_ends) = other.ends else {
             return;
         };
         let shift = self.payloads.len() as u32;
         ends.push(shift);
-        ends.extend(more.into_iter().map(|end| end + shift));
+        ends.extend(other_ends.into_iter().map(|end| end + shift));
         self.payloads.extend_from_slice(&other.payloads);
         self.check_bound();
     }
@@ -169,7 +169,7 @@ impl Commands {
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        matches!(self.ends, Ends::None)
+        matches!(self.ends, EndOffsets::None)
     }
 
     /// The total payload size in bytes.
@@ -256,15 +256,15 @@ impl Deref for Payloads {
 }
 
 /// The immutable entries and position that all slices of a run share.
-struct Placed {
+struct RunData {
     place: Place,
     /// The concatenated payloads of at least one entry.
     payloads: Payloads,
-    ends: Ends,
+    ends: EndOffsets,
 }
 
 /// The owner of a [`Bytes`] that points into a run.
-struct Buffer(Arc<Placed>);
+struct Buffer(Arc<RunData>);
 
 impl AsRef<[u8]> for Buffer {
     fn as_ref(&self) -> &[u8] {
@@ -283,17 +283,17 @@ impl AsRef<[u8]> for Buffer {
 /// membership entries need.
 #[derive(Clone)]
 pub struct Run {
-    shared: Arc<Placed>,
+    shared: Arc<RunData>,
     skip: u32,
     count: u32,
 }
 
 impl Run {
     #[inline]
-    fn new(place: Place, payloads: Payloads, ends: Ends) -> Self {
+    fn new(place: Place, payloads: Payloads, ends: EndOffsets) -> Self {
         let count = ends.count() as u32;
         Self {
-            shared: Arc::new(Placed {
+            shared: Arc::new(RunData {
                 place,
                 payloads,
                 ends,
@@ -318,7 +318,7 @@ impl Run {
         };
         Self {
             count,
-            ..Self::new(place, payloads, Ends::None)
+            ..Self::new(place, payloads, EndOffsets::None)
         }
     }
 
@@ -498,10 +498,10 @@ impl Hash for Run {
 
 /// Formats the first few payloads, truncating long ones.
 fn show<'a>(payloads: impl Iterator<Item = &'a [u8]>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let mut more = 0;
-    for (place, payload) in payloads.enumerate() {
-        if place >= 4 {
-            more += 1;
+    let mut omitted = 0;
+    for (position, payload) in payloads.enumerate() {
+        if position >= 4 {
+            omitted += 1;
             continue;
         }
         let shown = &payload[..payload.len().min(16)];
@@ -512,8 +512,8 @@ fn show<'a>(payloads: impl Iterator<Item = &'a [u8]>, f: &mut fmt::Formatter<'_>
         };
         write!(f, " \"{}{cut}\"", shown.escape_ascii())?;
     }
-    if more > 0 {
-        write!(f, " … {more} more")?;
+    if omitted > 0 {
+        write!(f, " … {omitted} more")?;
     }
     Ok(())
 }
@@ -622,6 +622,6 @@ impl Field for Run {
         } else {
             Payloads::Owned(arrived.to_vec())
         };
-        Ok(Self::new(place, payloads, Ends::Before(ends)))
+        Ok(Self::new(place, payloads, EndOffsets::Before(ends)))
     }
 }

@@ -48,7 +48,7 @@ impl<R> Spent<R> {
         bytes: usize,
         bytes_of: impl Fn(&R) -> usize,
     ) -> usize {
-        let left = if count < runs.len() / 2 {
+        let remaining_bytes = if count < runs.len() / 2 {
             bytes - runs.range(..count).map(bytes_of).sum::<usize>()
         } else {
             runs.range(count..).map(bytes_of).sum()
@@ -59,7 +59,7 @@ impl<R> Spent<R> {
         } else {
             self.runs.extend(runs.drain(..count));
         }
-        left
+        remaining_bytes
     }
 
     /// Frees one run. Call when a run is appended to the log.
@@ -86,8 +86,8 @@ impl<R> Spent<R> {
 mod tests {
     use super::*;
 
-    fn spent(of: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
-        let (mut spent, mut runs) = (Spent::new(), VecDeque::from_iter(of));
+    fn spent(values: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
+        let (mut spent, mut runs) = (Spent::new(), VecDeque::from_iter(values));
         let bytes = runs.len();
         assert_eq!(spent.take(&mut runs, count, bytes, |_| 1), bytes - count);
         (spent, runs)
@@ -107,10 +107,10 @@ mod tests {
     #[test]
     fn a_busy_log_frees_as_many_as_come_and_a_quiet_one_all() {
         let (mut spent, _) = spent(0..100, 100);
-        for left in (50..100).rev() {
+        for remaining in (50..100).rev() {
             spent.make_way();
             (0..IDLE_BATCHES).for_each(|_| spent.free_some());
-            assert_eq!(spent.runs.len(), left);
+            assert_eq!(spent.runs.len(), remaining);
         }
         let batches = (0..100).take_while(|_| {
             let before = spent.runs.len();

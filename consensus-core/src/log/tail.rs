@@ -10,12 +10,12 @@ use core::{
 
 /// A run and the record that holds it.
 #[derive(Clone, Debug)]
-struct Written {
+struct StoredRun {
     run: Run,
     lsn: Lsn,
 }
 
-impl Deref for Written {
+impl Deref for StoredRun {
     type Target = Run;
 
     #[inline]
@@ -24,7 +24,7 @@ impl Deref for Written {
     }
 }
 
-impl Evictable for Written {
+impl Evictable for StoredRun {
     #[inline]
     fn run(&self) -> &Run {
         &self.run
@@ -50,13 +50,13 @@ impl Evictable for Written {
 /// `last`.
 #[derive(Clone, Debug)]
 pub struct Tail {
-    runs: VecDeque<Written>,
+    runs: VecDeque<StoredRun>,
     base: Index,
     base_epoch: Epoch,
     last: Index,
     last_epoch: Epoch,
     bytes: usize,
-    spent: Spent<Written>,
+    spent: Spent<StoredRun>,
     eviction: Eviction,
 }
 
@@ -209,7 +209,7 @@ impl Tail {
         self.last_epoch = run.epoch();
         self.bytes += run.payload_bytes();
         self.eviction.added(&run);
-        self.runs.push_back(Written { run, lsn });
+        self.runs.push_back(StoredRun { run, lsn });
         self.spent.make_way();
     }
 
@@ -224,17 +224,17 @@ impl Tail {
             "truncation to {keep} cuts into the snapshot at {}",
             self.base
         );
-        while let Some(back) = self.runs.back()
-            && back.last() > keep
+        while let Some(last_run) = self.runs.back()
+            && last_run.last() > keep
         {
-            self.bytes -= back.payload_bytes();
-            self.eviction.removed(back);
-            let (kept, lsn) = (back.cut(back.first()..keep.next()), back.lsn);
+            self.bytes -= last_run.payload_bytes();
+            self.eviction.removed(last_run);
+            let (prefix, lsn) = (last_run.cut(last_run.first()..keep.next()), last_run.lsn);
             self.runs.pop_back();
-            if let Some(run) = kept {
+            if let Some(run) = prefix {
                 self.bytes += run.payload_bytes();
                 self.eviction.added(&run);
-                self.runs.push_back(Written { run, lsn });
+                self.runs.push_back(StoredRun { run, lsn });
             }
         }
         self.last = self.last.min(keep);
@@ -258,7 +258,7 @@ impl Tail {
         );
         let covered = self.runs.partition_point(|run| run.last() <= through);
         self.eviction
-            .remove_all(self.runs.range(..covered).map(Written::run));
+            .remove_all(self.runs.range(..covered).map(StoredRun::run));
         self.bytes = self.spent.take(&mut self.runs, covered, self.bytes, |run| {
             run.payload_bytes()
         });
@@ -318,11 +318,11 @@ impl Tail {
     /// no payloads.
     #[inline]
     pub fn each(&self, from: Index, to: Index, mut f: impl FnMut(&Run)) {
-        if let Some(back) = self.runs.back()
-            && back.first() == from
+        if let Some(last_run) = self.runs.back()
+            && last_run.first() == from
             && to == self.last
         {
-            return f(back);
+            return f(last_run);
         }
         let Some(start) = self.position(from) else {
             return;
@@ -345,12 +345,12 @@ impl Tail {
     #[inline]
     #[must_use]
     pub fn gather(&self, from: Index, bytes_max: usize) -> Option<Run> {
-        if let Some(back) = self.runs.back()
-            && back.first() == from
-            && back.payload_bytes() <= bytes_max
-            && !back.is_evicted()
+        if let Some(last_run) = self.runs.back()
+            && last_run.first() == from
+            && last_run.payload_bytes() <= bytes_max
+            && !last_run.is_evicted()
         {
-            return Some(back.run.clone());
+            return Some(last_run.run.clone());
         }
         let start = self.position(from)?;
         let first = Some(&self.runs[start]).filter(|run| !run.is_evicted())?;
@@ -363,7 +363,7 @@ impl Tail {
     fn merge(&self, first: Run, next: usize, bytes_max: usize) -> Run {
         let mut bytes = first.payload_bytes();
         let mut last = first.last();
-        let more: usize = self
+        let extra_count: usize = self
             .runs
             .range(next..)
             .take_while(|run| {
@@ -378,16 +378,16 @@ impl Tail {
                     && bytes <= bytes_max
             })
             .count();
-        if more == 0 {
+        if extra_count == 0 {
             return first;
         }
         let others = self
             .runs
-            .range(next..next + more)
+            .range(next..next + extra_count)
             .map(|run| run.payload_bytes());
         let mut all = Commands::with_room(first.payload_bytes() + others.sum::<usize>());
         first.iter().for_each(|payload| all.push(payload));
-        for run in self.runs.range(next..next + more) {
+        for run in self.runs.range(next..next + extra_count) {
             run.iter().for_each(|payload| all.push(payload));
         }
         all.place(Place {
@@ -416,12 +416,12 @@ impl Tail {
 
     /// The stored runs, oldest first.
     pub fn runs(&self) -> impl Iterator<Item = &Run> + '_ {
-        self.runs.iter().map(Written::run)
+        self.runs.iter().map(StoredRun::run)
     }
 
     /// The stored runs, newest first.
     pub fn runs_reversed(&self) -> impl Iterator<Item = &Run> + '_ {
-        self.runs.iter().rev().map(Written::run)
+        self.runs.iter().rev().map(StoredRun::run)
     }
 
     fn entries(&self) -> impl Iterator<Item = (Epoch, &[u8])> + '_ {

@@ -45,7 +45,7 @@ pub fn done(node: u16) -> (NodeId, Request) {
     (NodeId(node), Request::Done { transaction, kept })
 }
 
-fn told<A: Checkable<Event = Event>>(state: &State<A>, outcome: Outcome) -> bool {
+fn has_reported<A: Checkable<Event = Event>>(state: &State<A>, outcome: Outcome) -> bool {
     state.told().any(|(_, event)| match event {
         Event::Commit { transaction, .. } => *transaction == T && outcome == Outcome::Commit,
         Event::Abort { transaction } => *transaction == T && outcome == Outcome::Abort,
@@ -78,6 +78,6 @@ pub fn world<A: Checkable<Request = Request, Event = Event>>(
     };
     Ok(world
         .remember(outcome)
-        .sometimes("committed", |state| told(state, Outcome::Commit))
-        .sometimes("aborted", |state| told(state, Outcome::Abort)))
+        .sometimes("committed", |state| has_reported(state, Outcome::Commit))
+        .sometimes("aborted", |state| has_reported(state, Outcome::Abort)))
 }

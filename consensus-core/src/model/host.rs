@@ -55,7 +55,7 @@ impl<A: Checkable> fmt::Display for Happens<A> {
 /// The liveness property to check after a node fails permanently.
 pub(super) struct AfterLoss<A: Checkable> {
     name: &'static str,
-    goes_on: fn(&State<A>, NodeId) -> bool,
+    has_recovered: fn(&State<A>, NodeId) -> bool,
 }
 
 /// Maximum timer rounds in which a fault-free run must reach its goal.
@@ -88,8 +88,8 @@ impl<A: Checkable> World<A> {
     }
 
     /// Checks that no state is a dead end: if the node that others consider the leader fails
-    /// permanently there, the others reach a state that satisfies `goes_on`. That function receives
-    /// the state and the failed node.
+    /// permanently there, the others reach a state that satisfies `has_recovered`. That function
+    /// receives the state and the failed node.
     ///
     /// The check runs one continuation from each state. The surviving hosts report the failure both
     /// before and after the failed node's last messages arrive. Timers then expire in turn, and
@@ -98,26 +98,29 @@ impl<A: Checkable> World<A> {
     pub fn after_loss(
         mut self,
         name: &'static str,
-        goes_on: fn(&State<A>, NodeId) -> bool,
+        has_recovered: fn(&State<A>, NodeId) -> bool,
     ) -> Self {
-        self.after_loss = Some(AfterLoss { name, goes_on });
+        self.after_loss = Some(AfterLoss {
+            name,
+            has_recovered,
+        });
         self
     }
 
-    fn happenings(&self, state: &State<A>, happenings: &mut Vec<Happens<A>>) {
+    fn transitions(&self, state: &State<A>, transitions: &mut Vec<Happens<A>>) {
         let mut actions = Vec::new();
         self.choices(state, &mut actions);
-        happenings.extend(actions.into_iter().map(Happens::Action));
+        transitions.extend(actions.into_iter().map(Happens::Action));
         if state.reports < self.reports && state.violation.is_none() {
             let ids = || state.ids.iter().copied();
             let pairs = ids().flat_map(|to| ids().map(move |lost| (to, lost)));
             let pairs = pairs.filter(|(to, lost)| to != lost);
-            happenings.extend(pairs.map(|(to, lost)| Happens::Report { to, lost }));
+            transitions.extend(pairs.map(|(to, lost)| Happens::Report { to, lost }));
         }
     }
 
-    fn happen(&self, last: &State<A>, what: &Happens<A>) -> Option<State<A>> {
-        match what {
+    fn apply_transition(&self, last: &State<A>, transition: &Happens<A>) -> Option<State<A>> {
+        match transition {
             Happens::Action(action) => self.step(last, action),
             Happens::Report { to, lost } => {
                 let mut state = last.clone();
@@ -140,47 +143,51 @@ impl<A: Checkable> World<A> {
     /// Removes steps that the violation does not depend on, until no more can be removed.
     pub(super) fn shrink(
         &self,
-        mut happenings: Vec<Happens<A>>,
+        mut transitions: Vec<Happens<A>>,
     ) -> (Vec<Happens<A>>, Option<Violation>) {
-        let mut violation = self.replay(&happenings);
-        let mut at = happenings.len();
-        while at > 0 {
-            at -= 1;
-            let mut fewer = happenings.clone();
-            fewer.remove(at);
+        let mut violation = self.replay(&transitions);
+        let mut position = transitions.len();
+        while position > 0 {
+            position -= 1;
+            let mut fewer = transitions.clone();
+            fewer.remove(position);
             let same = self.replay(&fewer).filter(|shorter| {
                 let property = violation.as_ref().map(|violation| violation.property);
                 Some(shorter.property) == property
             });
             if same.is_some() {
-                (happenings, violation) = (fewer, same);
-                at = happenings.len();
+                (transitions, violation) = (fewer, same);
+                position = transitions.len();
             }
         }
-        (happenings, violation)
+        (transitions, violation)
     }
 
     /// Replays the steps and returns the final violation. `None` if there is none, or a step is not
     /// enabled.
-    fn replay(&self, happenings: &[Happens<A>]) -> Option<Violation> {
+    fn replay(&self, transitions: &[Happens<A>]) -> Option<Violation> {
         let mut state = self.start();
         let mut choices = Vec::new();
-        for what in happenings {
+        for transition in transitions {
             choices.clear();
-            self.happenings(&state, &mut choices);
-            choices.contains(what).then_some(())?;
-            state = self.happen(&state, what)?;
+            self.transitions(&state, &mut choices);
+            choices.contains(transition).then_some(())?;
+            state = self.apply_transition(&state, transition)?;
         }
         self.judge(&state).err()
     }
 
     /// Checks the property of [`Self::after_loss`].
     pub(super) fn judge_loss(&self, state: &State<A>) -> Result<(), Violation> {
-        let Some(AfterLoss { name, goes_on }) = &self.after_loss else {
+        let Some(AfterLoss {
+            name,
+            has_recovered,
+        }) = &self.after_loss
+        else {
             return Ok(());
         };
-        let leaders = state.nodes().filter_map(|(node, it)| {
-            let leader = it.protocol().leader();
+        let leaders = state.nodes().filter_map(|(node, node_state)| {
+            let leader = node_state.protocol().leader();
             leader.filter(|leader| *leader != node)
         });
         let mut lost: Vec<NodeId> = leaders.collect();
@@ -189,7 +196,7 @@ impl<A: Checkable> World<A> {
         for lost in lost {
             let mut last = None;
             guarded(|| {
-                last = self.play_on(state, lost, *goes_on);
+                last = self.play_on(state, lost, *has_recovered);
                 Ok(())
             })?;
             if let Some(last) = last {
@@ -202,28 +209,30 @@ impl<A: Checkable> World<A> {
         Ok(())
     }
 
-    /// Continues without node `lost` until `goes_on` holds. Returns the final state if it never
-    /// does.
+    /// Continues without node `lost` until `has_recovered` holds. Returns the final state if it
+    /// never does.
     fn play_on(
         &self,
         state: &State<A>,
         lost: NodeId,
-        goes_on: fn(&State<A>, NodeId) -> bool,
+        has_recovered: fn(&State<A>, NodeId) -> bool,
     ) -> Option<State<A>> {
         let mut state = state.clone();
-        let places = 0..state.ids.len();
-        let others: Vec<usize> = places.filter(|place| state.ids[*place] != lost).collect();
+        let node_indexes = 0..state.ids.len();
+        let others: Vec<usize> = node_indexes
+            .filter(|node_index| state.ids[*node_index] != lost)
+            .collect();
         state.down = others
             .iter()
-            .fold(u32::MAX, |down, place| down & !(1 << place));
+            .fold(u32::MAX, |down, node_index| down & !(1 << node_index));
         state.network.retain(|envelope| envelope.to != lost);
         for _ in 0..2 {
-            for place in &others {
-                self.input(&mut state, *place, Cause::Unreachable(lost));
+            for node_index in &others {
+                self.input(&mut state, *node_index, Cause::Unreachable(lost));
             }
             self.settle(&mut state, &others);
         }
-        let has_gone_on = self.play(&mut state, &others, &|state| goes_on(state, lost));
+        let has_gone_on = self.play(&mut state, &others, &|state| has_recovered(state, lost));
         (!has_gone_on).then_some(state)
     }
 
@@ -248,20 +257,20 @@ impl<A: Checkable> World<A> {
     fn play(
         &self,
         state: &mut State<A>,
-        places: &[usize],
+        node_indexes: &[usize],
         is_reached: &dyn Fn(&State<A>) -> bool,
     ) -> bool {
         for round in 0..ROUNDS {
-            for turn in 0..places.len() {
+            for offset in 0..node_indexes.len() {
                 // Rotate the first node every second round, so that two candidates cannot duel
                 // forever.
-                let place = places[(round / 2 + turn) % places.len()];
-                for timer in state.nodes[place].timers.clone() {
+                let node_index = node_indexes[(round / 2 + offset) % node_indexes.len()];
+                for timer in state.nodes[node_index].timers.clone() {
                     if is_reached(state) {
                         return true;
                     }
-                    self.input(state, place, Cause::Fire(timer));
-                    self.settle(state, places);
+                    self.input(state, node_index, Cause::Fire(timer));
+                    self.settle(state, node_indexes);
                 }
             }
         }
@@ -269,11 +278,11 @@ impl<A: Checkable> World<A> {
     }
 
     /// Syncs disks and delivers messages until none are left.
-    fn settle(&self, state: &mut State<A>, places: &[usize]) {
+    fn settle(&self, state: &mut State<A>, node_indexes: &[usize]) {
         for _ in 0..MESSAGES {
-            for place in places {
-                if !state.nodes[*place].pending.is_empty() {
-                    self.input(state, *place, Cause::Sync);
+            for node_index in node_indexes {
+                if !state.nodes[*node_index].pending.is_empty() {
+                    self.input(state, *node_index, Cause::Sync);
                 }
             }
             let Some(envelope) = state.network.distinct().next().cloned() else {
@@ -297,11 +306,11 @@ impl<A: Checkable> Model for Hosted<A> {
     }
 
     fn actions(&self, state: &State<A>, actions: &mut Vec<Happens<A>>) {
-        self.0.happenings(state, actions);
+        self.0.transitions(state, actions);
     }
 
-    fn next_state(&self, last: &State<A>, what: Happens<A>) -> Option<State<A>> {
-        self.0.happen(last, &what)
+    fn next_state(&self, last: &State<A>, transition: Happens<A>) -> Option<State<A>> {
+        self.0.apply_transition(last, &transition)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -314,6 +323,9 @@ impl<A: Checkable> Model for Hosted<A> {
 }
 
 /// The steps of a counterexample as text.
-pub(super) fn steps<A: Checkable>(happenings: &[Happens<A>]) -> Vec<String> {
-    happenings.iter().map(|what| format!("{what}")).collect()
+pub(super) fn steps<A: Checkable>(transitions: &[Happens<A>]) -> Vec<String> {
+    transitions
+        .iter()
+        .map(|transition| format!("{transition}"))
+        .collect()
 }

@@ -52,15 +52,15 @@ pub(super) struct Memo<A: Checkable>(Box<Mutex<Tables<A>>>);
 
 /// A node with its index in the world, because nodes with different configurations may compare
 /// equal.
-type Placed<A> = (usize, Arc<Node<A>>);
+type IndexedNode<A> = (usize, Arc<Node<A>>);
 
-type Key<A> = (Placed<A>, CauseOf<A>);
+type Key<A> = (IndexedNode<A>, CauseOf<A>);
 
 struct Tables<A: Checkable> {
     steps: HashMap<Key<A>, Arc<Step<A>>, FixedState>,
     /// Interned nodes. Many steps lead to the same node, which is then stored once and compared by
     /// address.
-    nodes: HashSet<Placed<A>, FixedState>,
+    nodes: HashSet<IndexedNode<A>, FixedState>,
 }
 
 impl<A: Checkable> Default for Memo<A> {
@@ -80,7 +80,7 @@ impl<A: Checkable> Memo<A> {
 /// Collects the messages, events and releases of a node.
 struct Out<A: Checkable> {
     from: NodeId,
-    remembers: fn(&A::Event) -> bool,
+    is_recorded: fn(&A::Event) -> bool,
     messages: Vec<Entry<Envelope<A::Message>>>,
     events: Vec<Entry<(NodeId, A::Event)>>,
     released: Lsn,
@@ -93,7 +93,7 @@ impl<A: Checkable> Outlet<A::Message, A::Event> for Out<A> {
     }
 
     fn event(&mut self, event: A::Event) {
-        if (self.remembers)(&event) {
+        if (self.is_recorded)(&event) {
             self.events.push(entry((self.from, event)));
         }
     }
@@ -104,26 +104,26 @@ impl<A: Checkable> Outlet<A::Message, A::Event> for Out<A> {
 }
 
 impl<A: Checkable> World<A> {
-    /// Runs or looks up one step of `node`, whose index is `place`.
+    /// Runs or looks up one step of `node`, whose index is `node_index`.
     ///
     /// # Errors
     /// If the node crashes and cannot recover from its disk.
     pub(super) fn step_of(
         &self,
-        place: usize,
+        node_index: usize,
         node: &Arc<Node<A>>,
         cause: CauseOf<A>,
     ) -> Result<Arc<Step<A>>, Violation> {
-        let key = ((place, Arc::clone(node)), cause);
-        if let Some(known) = self.memo.tables().steps.get(&key) {
-            return Ok(Arc::clone(known));
+        let key = ((node_index, Arc::clone(node)), cause);
+        if let Some(cached) = self.memo.tables().steps.get(&key) {
+            return Ok(Arc::clone(cached));
         }
-        let mut step = self.run(place, node, &key.1)?;
+        let mut step = self.run(node_index, node, &key.1)?;
         let mut tables = self.memo.tables();
         if tables.steps.len() >= STEPS_MAX {
             return Ok(Arc::new(step));
         }
-        step.node = Arc::clone(&tables.nodes.get_or_insert((place, step.node)).1);
+        step.node = Arc::clone(&tables.nodes.get_or_insert((node_index, step.node)).1);
         let step = Arc::new(step);
         tables.steps.insert(key, Arc::clone(&step));
         Ok(step)
@@ -132,7 +132,7 @@ impl<A: Checkable> World<A> {
     /// Handles one input as its own batch.
     fn run(
         &self,
-        place: usize,
+        node_index: usize,
         before: &Node<A>,
         cause: &CauseOf<A>,
     ) -> Result<Step<A>, Violation> {
@@ -152,9 +152,15 @@ impl<A: Checkable> World<A> {
             }
             Cause::Unreachable(lost) => Some(Input::Unreachable(lost)),
             Cause::Reclaim => Some(Input::Reclaim(last(&node).next())),
-            Cause::Crash(kept) => {
-                node.durable.extend_from_slice(&node.pending[..kept]);
-                node = self.recover(place, Boot(node.boot.0 + 1), node.durable, node.released)?;
+            Cause::Crash(kept_records) => {
+                node.durable
+                    .extend_from_slice(&node.pending[..kept_records]);
+                node = self.recover(
+                    node_index,
+                    Boot(node.boot.0 + 1),
+                    node.durable,
+                    node.released,
+                )?;
                 None
             }
             Cause::ForgetTimers => {
@@ -163,8 +169,8 @@ impl<A: Checkable> World<A> {
             }
         };
         let mut out = Out::<A> {
-            from: self.nodes[place].0,
-            remembers: self.remembers,
+            from: self.nodes[node_index].0,
+            is_recorded: self.remembers,
             messages: Vec::new(),
             events: Vec::new(),
             released: node.released,
@@ -190,15 +196,15 @@ impl<A: Checkable> World<A> {
         })
     }
 
-    /// Recovers the node at `place` from these records, without starting it.
+    /// Recovers the node at `node_index` from these records, without starting it.
     pub(super) fn recover(
         &self,
-        place: usize,
+        node_index: usize,
         boot: Boot,
         durable: Vec<A::Record>,
         released: Lsn,
     ) -> Result<Node<A>, Violation> {
-        let (id, config) = &self.nodes[place];
+        let (id, config) = &self.nodes[node_index];
         let last = Lsn(durable.len() as u64);
         let numbered = durable.iter().enumerate();
         let records: Vec<_> = numbered

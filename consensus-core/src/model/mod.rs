@@ -119,7 +119,7 @@ pub struct World<A: Checkable> {
     bounds: Bounds,
     synchronous: bool,
     remembers: fn(&A::Event) -> bool,
-    within: Within<A>,
+    state_filter: Within<A>,
     always: Vec<(&'static str, Reached<A>)>,
     sometimes: Vec<(&'static str, Reached<A>)>,
     prepare: fn(&mut A),
@@ -146,7 +146,7 @@ impl<A: Checkable> World<A> {
             bounds,
             synchronous: false,
             remembers: |_| true,
-            within: Box::new(|_| true),
+            state_filter: Box::new(|_| true),
             always: Vec::new(),
             sometimes: Vec::new(),
             prepare: |_| {},
@@ -204,14 +204,14 @@ impl<A: Checkable> World<A> {
     /// Prunes states that do not satisfy `within`.
     #[must_use]
     pub fn within(mut self, within: impl Fn(&State<A>) -> bool + Send + Sync + 'static) -> Self {
-        self.within = Box::new(within);
+        self.state_filter = Box::new(within);
         self
     }
 
-    /// Requires every state to satisfy `holds`, in addition to the invariants.
+    /// Requires every state to satisfy `predicate`, in addition to the invariants.
     #[must_use]
-    pub fn always(mut self, name: &'static str, holds: fn(&State<A>) -> bool) -> Self {
-        self.always.push((name, holds));
+    pub fn always(mut self, name: &'static str, predicate: fn(&State<A>) -> bool) -> Self {
+        self.always.push((name, predicate));
         self
     }
 
@@ -265,8 +265,9 @@ impl<A: Checkable> World<A> {
             return Err(violation.clone());
         }
         let mut invariants = A::Invariants::new(&self.nodes[0].1);
-        for (node, it) in state.nodes() {
-            it.records()
+        for (node, node_state) in state.nodes() {
+            node_state
+                .records()
                 .try_for_each(|record| invariants.durable(node, record))?;
         }
         for envelope in state.network() {
@@ -275,10 +276,10 @@ impl<A: Checkable> World<A> {
         for (node, event) in state.told() {
             invariants.told(node, event)?;
         }
-        for (node, it) in state.nodes() {
-            invariants.stepped(node, it.protocol())?;
+        for (node, node_state) in state.nodes() {
+            invariants.stepped(node, node_state.protocol())?;
         }
-        match self.always.iter().find(|(_, holds)| !holds(state)) {
+        match self.always.iter().find(|(_, predicate)| !predicate(state)) {
             None => self.judge_loss(state),
             Some((property, _)) => Err(Violation {
                 property,
@@ -314,7 +315,7 @@ impl<A: Checkable> Model for World<A> {
         // The checker skips states beyond the boundary, and would miss a panic in the step that
         // leads there.
         state.violation.is_some()
-            || (state.network().len() <= self.bounds.messages && (self.within)(state))
+            || (state.network().len() <= self.bounds.messages && (self.state_filter)(state))
     }
 }
 
@@ -356,9 +357,9 @@ fn properties<A: Checkable, M: Explored<A>>(model: &M) -> Vec<Property<M>> {
     let safety = Property::always(SAFETY, |model: &M, state: &State<A>| {
         model.world().judge(state).is_ok()
     });
-    let sometimes = model.world().sometimes.iter().zip(nth);
+    let reachability = model.world().sometimes.iter().zip(nth);
     core::iter::once(safety)
-        .chain(sometimes.map(|((name, _), reached)| Property::sometimes(name, reached)))
+        .chain(reachability.map(|((name, _), reached)| Property::sometimes(name, reached)))
         .collect()
 }
 
@@ -425,14 +426,14 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    fn new<A: Checkable>(world: &World<A>, happenings: Vec<host::Happens<A>>) -> Self {
-        let (happenings, violation) = world.shrink(happenings);
+    fn new<A: Checkable>(world: &World<A>, actions: Vec<host::Happens<A>>) -> Self {
+        let (actions, violation) = world.shrink(actions);
         Self {
             violation: violation.unwrap_or(Violation {
                 property: SAFETY,
                 detail: String::new(),
             }),
-            steps: host::steps(&happenings),
+            steps: host::steps(&actions),
         }
     }
 }

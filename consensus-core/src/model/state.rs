@@ -54,7 +54,9 @@ impl<T: Hash + Eq> Bag<T> {
             .take_while(|other| other.0 == entry.0);
         match same.position(|other| other.1 == entry.1) {
             Some(_) if unique => {}
-            Some(at) => self.0.insert(start + at, self.0[start + at].clone()),
+            Some(position) => self
+                .0
+                .insert(start + position, self.0[start + position].clone()),
             None => self.0.insert(start, entry.clone()),
         }
     }
@@ -62,8 +64,8 @@ impl<T: Hash + Eq> Bag<T> {
     pub(super) fn remove(&mut self, value: &Arc<T>) {
         // The value almost always comes from this bag, so try pointer equality first.
         let same = self.iter().position(|other| Arc::ptr_eq(other, value));
-        if let Some(at) = same.or_else(|| self.iter().position(|other| other == value)) {
-            self.0.remove(at);
+        if let Some(position) = same.or_else(|| self.iter().position(|other| other == value)) {
+            self.0.remove(position);
         }
     }
 
@@ -208,7 +210,7 @@ impl<A: Checkable> State<A> {
 
     /// The events reported to each node's application, without duplicates.
     pub fn told(&self) -> impl Iterator<Item = (NodeId, &A::Event)> + '_ {
-        self.told.iter().map(|told| (told.0, &told.1))
+        self.told.iter().map(|event| (event.0, &event.1))
     }
 
     /// The number of crashes so far.
@@ -277,6 +279,6 @@ impl<A: Checkable> fmt::Debug for State<A> {
             writeln!(f, "{envelope:?}")?;
         }
         self.told()
-            .try_for_each(|told| writeln!(f, "told {told:?}"))
+            .try_for_each(|event| writeln!(f, "told {event:?}"))
     }
 }

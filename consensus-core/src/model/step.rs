@@ -117,7 +117,7 @@ impl<A: Checkable> fmt::Debug for Action<A> {
 }
 
 impl<A: Checkable> World<A> {
-    fn place(&self, node: NodeId) -> Option<usize> {
+    fn node_index(&self, node: NodeId) -> Option<usize> {
         self.nodes.iter().position(|(id, _)| *id == node)
     }
 
@@ -138,10 +138,10 @@ impl<A: Checkable> World<A> {
             violation: None,
         };
         state.violation = guarded(|| {
-            for place in 0..self.nodes.len() {
-                let node = self.recover(place, Boot(1), Vec::new(), Lsn(1))?;
+            for node_index in 0..self.nodes.len() {
+                let node = self.recover(node_index, Boot(1), Vec::new(), Lsn(1))?;
                 state.nodes.push(Arc::new(node));
-                self.input(&mut state, place, Cause::Start);
+                self.input(&mut state, node_index, Cause::Start);
             }
             self.begins
                 .map_or(Ok(()), |ready| self.begin(&mut state, ready))
@@ -174,9 +174,13 @@ impl<A: Checkable> World<A> {
                 actions.push(Action::Sync(id));
             }
             if state.crashes < self.bounds.crashes {
-                let of = node.pending.len();
-                let crash = |kept| Action::Crash { node: id, kept, of };
-                actions.extend((0..=of).map(crash));
+                let pending_count = node.pending.len();
+                let crash = |kept_records| Action::Crash {
+                    node: id,
+                    kept: kept_records,
+                    of: pending_count,
+                };
+                actions.extend((0..=pending_count).map(crash));
             }
             if state.reclaims < self.bounds.reclaims && !node.durable.is_empty() {
                 actions.push(Action::Reclaim(id));
@@ -188,7 +192,8 @@ impl<A: Checkable> World<A> {
     }
 
     fn is_down(&self, state: &State<A>, node: NodeId) -> bool {
-        self.place(node).is_some_and(|at| state.down & 1 << at > 0)
+        self.node_index(node)
+            .is_some_and(|node_index| state.down & 1 << node_index > 0)
     }
 
     /// Whether every running node has synced its records.
@@ -215,24 +220,25 @@ impl<A: Checkable> World<A> {
                 self.deliver(state, envelope);
             }
             Action::Ask(node, request) => {
-                let asked = |(at, r): &(NodeId, A::Request)| at == node && r == request;
+                let is_same_request =
+                    |(target, r): &(NodeId, A::Request)| target == node && r == request;
                 // Equal requests are interchangeable, so mark the first unused one.
                 let fresh = (0..self.requests.len())
-                    .find(|i| state.asked & 1 << i == 0 && asked(&self.requests[*i]));
+                    .find(|i| state.asked & 1 << i == 0 && is_same_request(&self.requests[*i]));
                 state.asked |= fresh.map_or(0, |i| 1 << i);
                 self.input_at(state, *node, Cause::Request(request.clone()));
             }
             Action::Sync(node) => self.input_at(state, *node, Cause::Sync),
             Action::Crash { node, kept, .. } => {
                 state.crashes += 1;
-                if let Some(place) = self.place(*node) {
-                    self.crash(state, place, *kept)?;
+                if let Some(node_index) = self.node_index(*node) {
+                    self.crash(state, node_index, *kept)?;
                 }
             }
             Action::Start(node) => {
-                if let Some(place) = self.place(*node) {
-                    state.down &= !(1 << place);
-                    self.input(state, place, Cause::Start);
+                if let Some(node_index) = self.node_index(*node) {
+                    state.down &= !(1 << node_index);
+                    self.input(state, node_index, Cause::Start);
                 }
             }
             Action::Fire(node, timer) => {
@@ -254,9 +260,9 @@ impl<A: Checkable> World<A> {
         if state.alarms < self.bounds.alarms || self.after_loss.is_some() {
             return;
         }
-        for place in 0..state.nodes.len() {
-            if !state.nodes[place].timers.is_empty() {
-                self.input(state, place, Cause::ForgetTimers);
+        for node_index in 0..state.nodes.len() {
+            if !state.nodes[node_index].timers.is_empty() {
+                self.input(state, node_index, Cause::ForgetTimers);
             }
         }
     }
@@ -266,20 +272,20 @@ impl<A: Checkable> World<A> {
     }
 
     pub(super) fn input_at(&self, state: &mut State<A>, node: NodeId, cause: CauseOf<A>) {
-        if let Some(place) = self.place(node) {
-            self.input(state, place, cause);
+        if let Some(node_index) = self.node_index(node) {
+            self.input(state, node_index, cause);
         }
     }
 
     /// Runs one step of a node, for any cause except a crash.
-    pub(super) fn input(&self, state: &mut State<A>, place: usize, cause: CauseOf<A>) {
-        let step = self.step_of(place, &state.nodes[place], cause);
+    pub(super) fn input(&self, state: &mut State<A>, node_index: usize, cause: CauseOf<A>) {
+        let step = self.step_of(node_index, &state.nodes[node_index], cause);
         let step = step.expect("only a recovery fails");
-        state.nodes[place] = Arc::clone(&step.node);
+        state.nodes[node_index] = Arc::clone(&step.node);
         for message in &step.messages {
             // A message to a node that is down is lost.
-            let to = self.place(message.1.to);
-            if to.is_some_and(|at| state.down & 1 << at == 0) {
+            let to = self.node_index(message.1.to);
+            if to.is_some_and(|node_index| state.down & 1 << node_index == 0) {
                 state.network.add(message, false);
             }
         }
@@ -288,15 +294,24 @@ impl<A: Checkable> World<A> {
         }
     }
 
-    fn crash(&self, state: &mut State<A>, place: usize, kept: usize) -> Result<(), Violation> {
-        let crashed = self.step_of(place, &state.nodes[place], Cause::Crash(kept))?;
-        state.nodes[place] = Arc::clone(&crashed.node);
+    fn crash(
+        &self,
+        state: &mut State<A>,
+        node_index: usize,
+        kept_records: usize,
+    ) -> Result<(), Violation> {
+        let crashed = self.step_of(
+            node_index,
+            &state.nodes[node_index],
+            Cause::Crash(kept_records),
+        )?;
+        state.nodes[node_index] = Arc::clone(&crashed.node);
         if self.synchronous {
-            state.down |= 1 << place;
-            let id = self.nodes[place].0;
+            state.down |= 1 << node_index;
+            let id = self.nodes[node_index].0;
             state.network.retain(|envelope| envelope.to != id);
         } else {
-            self.input(state, place, Cause::Start);
+            self.input(state, node_index, Cause::Start);
         }
         Ok(())
     }

@@ -244,9 +244,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.open += 1;
         self.counters.calls.add(1);
-        if let Some(what) = submitted.manage {
+        if let Some(request) = submitted.manage {
             let id = submitted.call.id;
-            return self.service.manage(now, id, *what, &mut self.outbox);
+            return self.service.manage(now, id, *request, &mut self.outbox);
         }
         self.service.call(now, submitted.call, &mut self.outbox);
     }
@@ -264,8 +264,8 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     #[cold]
     fn refuse(&mut self, id: CallId, refusal: Refusal) {
-        let mut answers = alloc::vec![(id, Answer::Refused(refusal))];
-        self.calls.answer(&mut answers, &mut self.wakers, drop);
+        let mut responses = alloc::vec![(id, Answer::Refused(refusal))];
+        self.calls.answer(&mut responses, &mut self.wakers, drop);
     }
 
     /// Passes `events` to the service. `is_over` is called before each event, and the remaining
@@ -345,7 +345,11 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Wakes the service if its wake-up time has been reached.
     pub(super) fn wake(&mut self, now: Time) {
-        if self.service.next_wake().is_some_and(|moment| moment <= now) {
+        if self
+            .service
+            .next_wake()
+            .is_some_and(|deadline| deadline <= now)
+        {
             self.service.wake(now, &mut self.outbox);
         }
     }
@@ -368,22 +372,22 @@ impl<A: Algorithm> ServiceRunner<A> {
         // Read the clock at most once, and only if one of these calls is timed.
         let mut now = None;
         counters.answers.add(self.outbox.answers.len() as u64);
-        let ended = |ended: Over| {
+        let on_completed = |completion: Over| {
             *open -= 1;
-            if let Some(accepted) = ended.accepted {
+            if let Some(accepted) = completion.accepted {
                 let now = *now.get_or_insert_with(|| clock.now());
                 counters.total_count.add(1);
                 counters.total_ns.span(now.since(clock.time(accepted)));
             }
         };
-        let answers = &mut self.outbox.answers;
-        let busy = |(_, answer): &&(CallId, Answer)| *answer == Answer::Refused(Refusal::Busy);
+        let responses = &mut self.outbox.answers;
+        let busy = |(_, response): &&(CallId, Answer)| *response == Answer::Refused(Refusal::Busy);
         // Count the calls that hit a limit of the protocol or the service.
-        match answers.iter().filter(busy).count() {
+        match responses.iter().filter(busy).count() {
             0 => {}
             busy => counters.refused_busy.add_shared(busy as u64),
         }
-        self.calls.answer(answers, &mut self.wakers, ended);
+        self.calls.answer(responses, &mut self.wakers, on_completed);
         self.counters.calls_open.set(self.open as u64);
     }
 }
@@ -452,8 +456,8 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 /// If `apply` panicked because tokio does not allow blocking on its threads, appends the remedy to
 /// the message.
 fn with_remedy(mut reason: String) -> String {
-    let refusals = ["from within a runtime", "blocking is not allowed"];
-    if refusals.iter().any(|refusal| reason.contains(refusal)) {
+    let tokio_messages = ["from within a runtime", "blocking is not allowed"];
+    if tokio_messages.iter().any(|text| reason.contains(text)) {
         reason.push_str(" In `apply`, call it inside `tokio::task::block_in_place`");
     }
     reason

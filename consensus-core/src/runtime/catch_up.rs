@@ -129,7 +129,10 @@ mod tests {
                 applied = 1000 * (tick - 1);
             }
             let is_current = lag(catch_up, tick, applied, Some(1000 * tick)).is_none();
-            if changes.last().is_none_or(|(_, was)| *was != is_current) {
+            if changes
+                .last()
+                .is_none_or(|(_, was_current)| *was_current != is_current)
+            {
                 changes.push((tick, is_current));
             }
         }

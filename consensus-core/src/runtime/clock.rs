@@ -38,18 +38,18 @@ impl Clock {
     pub(super) fn start() -> Self {
         match platform::simulated() {
             Some(_) if platform::NodeBug::SuspendedClock.is_planted() => {
-                Self::with(|_| Duration::ZERO)
+                Self::with_suspend_source(|_| Duration::ZERO)
             }
-            Some(_) => Self::with(|_| {
+            Some(_) => Self::with_suspend_source(|_| {
                 platform::simulated()
-                    .map(|it| it.suspended())
+                    .map(|platform| platform.suspended())
                     .unwrap_or_default()
             }),
-            None => Self::with(suspended),
+            None => Self::with_suspend_source(suspended),
         }
     }
 
-    fn with(suspended: fn(Reading) -> Duration) -> Self {
+    fn with_suspend_source(suspended: fn(Reading) -> Duration) -> Self {
         Self {
             start: Instant::now(),
             suspended,
@@ -91,7 +91,7 @@ impl Clock {
 fn suspended(reading: Reading) -> Duration {
     use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
     use rustix::time::{ClockId, clock_gettime};
-    static KNOWN: AtomicU64 = AtomicU64::new(0);
+    static CACHED: AtomicU64 = AtomicU64::new(0);
     /// In nanoseconds. Any real suspension is longer than this.
     const SHORTEST: u64 = 1_000_000;
     let read = |clock| {
@@ -104,14 +104,14 @@ fn suspended(reading: Reading) -> Duration {
         let all = read(ClockId::Boottime);
         all.saturating_sub(read(ClockId::Monotonic))
     };
-    let mut known = KNOWN.load(Relaxed);
-    if reading == Reading::Fresh && measure() > known + SHORTEST {
+    let mut cached = CACHED.load(Relaxed);
+    if reading == Reading::Fresh && measure() > cached + SHORTEST {
         // This is rare. Errors are always negative, so the largest of several samples is the most
         // accurate.
         let exact = (0..16).map(|_| measure()).max().unwrap_or_default();
-        known = KNOWN.fetch_max(exact, Relaxed).max(exact);
+        cached = CACHED.fetch_max(exact, Relaxed).max(exact);
     }
-    Duration::from_nanos(known)
+    Duration::from_nanos(cached)
 }
 
 /// The total time for which this machine has slept since the first call. On macOS,
@@ -153,11 +153,11 @@ impl TimerRng {
     /// A random duration in `range`, or its start if the range is empty.
     pub(super) fn span(&mut self, range: &RangeInclusive<Duration>) -> Duration {
         let nanos = |span: &Duration| u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        let (least, most) = (nanos(range.start()), nanos(range.end()));
-        if least >= most {
+        let (min, max) = (nanos(range.start()), nanos(range.end()));
+        if min >= max {
             return *range.start();
         }
-        Duration::from_nanos(self.0.random_range(least..=most))
+        Duration::from_nanos(self.0.random_range(min..=max))
     }
 }
 
@@ -173,13 +173,19 @@ mod tests {
     /// suspended time again.
     #[tokio::test(start_paused = true)]
     async fn time_goes_on_while_the_machine_is_suspended() {
-        let clock = Clock::with(|_| Duration::from_millis(SUSPENDED.load(Relaxed)));
+        let clock = Clock::with_suspend_source(|_| Duration::from_millis(SUSPENDED.load(Relaxed)));
         let before = clock.now();
         let hour = Duration::from_secs(3600);
         SUSPENDED.fetch_add(3_600_000, Relaxed);
         assert_eq!(clock.now(), before + hour);
-        let soon = Duration::from_secs(1);
-        assert_eq!(clock.instant(before + hour + soon), Instant::now() + soon);
-        assert_eq!(clock.time(Instant::now() + soon), before + hour + soon);
+        let one_second = Duration::from_secs(1);
+        assert_eq!(
+            clock.instant(before + hour + one_second),
+            Instant::now() + one_second
+        );
+        assert_eq!(
+            clock.time(Instant::now() + one_second),
+            before + hour + one_second
+        );
     }
 }

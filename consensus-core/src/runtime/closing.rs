@@ -15,8 +15,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(1);
 type Slot = Mutex<Option<(Box<dyn Send>, oneshot::Sender<()>)>>;
 
 fn close(slot: &Slot) {
-    let taken = lock(slot).take();
-    if let Some((value, closed)) = taken {
+    let pending = lock(slot).take();
+    if let Some((value, closed)) = pending {
         drop(value);
         // The caller may have stopped waiting.
         let _ = closed.send(());
@@ -46,8 +46,8 @@ async fn close_on_a_thread(value: Box<dyn Send>) -> bool {
     let slot = Arc::new(Mutex::new(Some((value, closed))));
     let offered = Arc::clone(&slot);
     drop(spawn_blocking(move || close(&offered)));
-    if let Ok(ended) = timeout(START_TIMEOUT, &mut wait).await {
-        return ended.is_ok();
+    if let Ok(result) = timeout(START_TIMEOUT, &mut wait).await {
+        return result.is_ok();
     }
     if platform::simulated().is_some() {
         close(&slot);
@@ -106,15 +106,15 @@ mod tests {
             .enable_time()
             .build()
             .expect("a runtime");
-        let (says, said) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         runtime.block_on(async {
-            assert!(close_aside(ReportsThread(says.clone())).await);
+            assert!(close_aside(ReportsThread(sender.clone())).await);
             let (release, released) = mpsc::channel::<()>();
             drop(spawn_blocking(move || released.recv()));
-            assert!(close_aside(ReportsThread(says)).await);
+            assert!(close_aside(ReportsThread(sender)).await);
             drop(release);
         });
-        let threads: Vec<_> = said.iter().collect();
+        let threads: Vec<_> = receiver.iter().collect();
         assert_eq!(threads, ["of the runtime", "closing"]);
     }
 }

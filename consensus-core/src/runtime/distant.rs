@@ -22,27 +22,30 @@ pub struct Distances(Arc<Mutex<Latencies>>);
 #[derive(Debug)]
 struct Latencies {
     all: Duration,
-    each: SortedMap<(NodeId, NodeId), Option<Duration>>,
+    per_link: SortedMap<(NodeId, NodeId), Option<Duration>>,
 }
 
 impl Distances {
     /// A message takes `one_way` between any two nodes.
     #[must_use]
     pub fn new(one_way: Duration) -> Self {
-        let each = SortedMap::new();
-        Self(Arc::new(Mutex::new(Latencies { all: one_way, each })))
+        let per_link = SortedMap::new();
+        Self(Arc::new(Mutex::new(Latencies {
+            all: one_way,
+            per_link,
+        })))
     }
 
     /// Sets the latency between `a` and `b` in both directions. `None` cuts the link.
     pub fn set(&self, a: NodeId, b: NodeId, one_way: Option<Duration>) {
-        let mut ways = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        ways.each.insert((a.min(b), a.max(b)), one_way);
+        let mut latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        latencies.per_link.insert((a.min(b), a.max(b)), one_way);
     }
 
     fn between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
-        let ways = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let set = ways.each.get(&(a.min(b), a.max(b))).copied();
-        set.unwrap_or(Some(ways.all))
+        let latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let set = latencies.per_link.get(&(a.min(b), a.max(b))).copied();
+        set.unwrap_or(Some(latencies.all))
     }
 }
 
@@ -80,19 +83,19 @@ impl<M: Wire + Send + 'static> DistantPeers<M> {
 impl<M: Wire + Send + 'static> Transport<M> for DistantPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
         let peer = self.peers.iter().find(|(peer, _)| *peer == to);
-        if let (Some((_, peer)), Some(way)) = (peer, self.distances.between(self.node, to)) {
+        if let (Some((_, peer)), Some(latency)) = (peer, self.distances.between(self.node, to)) {
             // Drop the message if too many are in flight, as a real link would.
-            let _ = peer.try_send((Instant::now() + way, message));
+            let _ = peer.try_send((Instant::now() + latency, message));
         }
     }
 
     fn flush(&mut self) {}
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let up = self.peers.iter().filter(|(_, way)| !way.is_closed());
+        let up = self.peers.iter().filter(|(_, link)| !link.is_closed());
         let peers = up.filter_map(|(peer, _)| {
-            let way = self.distances.between(self.node, *peer)?;
-            Some((*peer, way * 2))
+            let latency = self.distances.between(self.node, *peer)?;
+            Some((*peer, latency * 2))
         });
         peers.collect()
     }
@@ -120,19 +123,19 @@ pub fn distant_cluster<A: Runnable>(
         .iter()
         .map(|parts| (parts.node, parts.inbox.clone()))
         .collect();
-    let distant = parts.into_iter().map(|near| {
+    let distant = parts.into_iter().map(|direct| {
         start::<A, _>(NodeParts {
-            transport: DistantPeers::new(near.node, distances, &inboxes),
-            node: near.node,
-            boot: near.boot,
-            members: near.members,
-            protocol: near.protocol,
-            options: near.options,
-            recovered: near.recovered,
-            durable: near.durable,
-            disk: near.disk,
-            reports: near.reports,
-            inbox: near.inbox,
+            transport: DistantPeers::new(direct.node, distances, &inboxes),
+            node: direct.node,
+            boot: direct.boot,
+            members: direct.members,
+            protocol: direct.protocol,
+            options: direct.options,
+            recovered: direct.recovered,
+            durable: direct.durable,
+            disk: direct.disk,
+            reports: direct.reports,
+            inbox: direct.inbox,
         })
     });
     distant.collect()

@@ -40,7 +40,7 @@ pub struct Handle(Arc<Calls>);
 #[derive(Debug)]
 pub(super) struct Calls {
     queue: Mutex<Queue>,
-    room: Notify,
+    capacity_freed: Notify,
     wakeups: Arc<EventCount>,
     reports: Reports,
     counters: Arc<Counters>,
@@ -89,7 +89,7 @@ impl Handle {
     ) -> Self {
         Self(Arc::new(Calls {
             queue: Mutex::default(),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
             wakeups,
             reports,
             counters,
@@ -109,7 +109,7 @@ impl Handle {
     pub async fn room(&self) {
         loop {
             // Register before checking the queue, so that no wakeup is lost.
-            let room = self.0.room.notified();
+            let has_capacity = self.0.capacity_freed.notified();
             {
                 let mut queue = lock(&self.0.queue);
                 // A call that exceeded the remaining bytes is rejected until the queue is drained.
@@ -122,7 +122,7 @@ impl Handle {
                 }
                 queue.has_blocked_callers = true;
             }
-            room.await;
+            has_capacity.await;
         }
     }
 
@@ -143,8 +143,13 @@ impl Handle {
     /// Submits an operator's request; see [`Service::manage`](crate::service::Service::manage). It
     /// is queued like a [`call`](Self::call), but even if the queue is full. A leadership transfer
     /// is accepted even on a full disk.
-    pub fn manage(&self, what: Manage) -> Reply {
-        self.submit(ClientId(0), Sequence(0), Bytes::new(), Some(Box::new(what)))
+    pub fn manage(&self, request: Manage) -> Reply {
+        self.submit(
+            ClientId(0),
+            Sequence(0),
+            Bytes::new(),
+            Some(Box::new(request)),
+        )
     }
 
     fn submit(
@@ -180,19 +185,19 @@ impl Handle {
         let is_first = queue.calls.is_empty();
         // An operator's request overtakes most queued calls, because it may be the remedy for an
         // overload.
-        let place = manage.as_ref().map(|_| queue.calls.len().min(BATCH_CALLS));
+        let position = manage.as_ref().map(|_| queue.calls.len().min(BATCH_CALLS));
         let submitted = Submitted {
             call,
             manage,
             accepted,
         };
-        match place {
-            Some(place) => queue.calls.insert(place, submitted),
+        match position {
+            Some(position) => queue.calls.insert(position, submitted),
             None => queue.calls.push_back(submitted),
         }
-        let waits = self.0.waits_for_batch(&mut queue, client);
+        let waits_for_batch = self.0.waits_for_batch(&mut queue, client);
         drop(queue);
-        if is_first || !waits {
+        if is_first || !waits_for_batch {
             self.0.wakeups.notify();
         }
         Reply(Stage::Waiting(id, Arc::clone(&self.0)))
@@ -260,24 +265,25 @@ impl Calls {
         (queue.bytes, queue.has_refused) = (0, false);
         abandoned.append(&mut queue.abandoned);
         if mem::take(&mut queue.has_blocked_callers) {
-            self.room.notify_waiters();
+            self.capacity_freed.notify_waiters();
         }
     }
 
-    /// Delivers responses and wakes their callers. Calls `ended` for each call that this completes.
+    /// Delivers responses and wakes their callers. Calls `on_completed` for each call that this
+    /// completes.
     pub(super) fn answer(
         &self,
-        answers: &mut Vec<(CallId, Answer)>,
+        responses: &mut Vec<(CallId, Answer)>,
         wakers: &mut Vec<Waker>,
-        mut ended: impl FnMut(Over),
+        mut on_completed: impl FnMut(Over),
     ) {
-        let mut answers = answers.drain(..);
-        while !answers.as_slice().is_empty() {
+        let mut responses = responses.drain(..);
+        while !responses.as_slice().is_empty() {
             let mut queue = lock(&self.queue);
-            for (id, answer) in answers.by_ref().take(RESPONSES_PER_LOCK) {
-                if let Some(mut end) = queue.pending.answer(id, answer) {
+            for (id, response) in responses.by_ref().take(RESPONSES_PER_LOCK) {
+                if let Some(mut end) = queue.pending.answer(id, response) {
                     wakers.extend(end.waker.take());
-                    ended(end);
+                    on_completed(end);
                 }
             }
             drop(queue);
@@ -302,22 +308,22 @@ impl Calls {
     pub(super) fn end(&self, unseen: VecDeque<Submitted>) {
         self.refuse(unseen);
         let open = lock(&self.queue).pending.waiting();
-        let mut answers = open.into_iter().map(|id| (id, Answer::Unknown)).collect();
-        self.answer(&mut answers, &mut Vec::new(), drop);
+        let mut responses = open.into_iter().map(|id| (id, Answer::Unknown)).collect();
+        self.answer(&mut responses, &mut Vec::new(), drop);
     }
 
     fn refuse(&self, mut unseen: VecDeque<Submitted>) {
         let mut queue = lock(&self.queue);
         queue.stopped = true;
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
         unseen.append(&mut queue.calls);
         drop(queue);
         let rejected = |submitted: Submitted| {
-            let answer = Answer::Refused(Refusal::ShuttingDown);
-            (submitted.call.id, answer)
+            let response = Answer::Refused(Refusal::ShuttingDown);
+            (submitted.call.id, response)
         };
-        let mut answers = unseen.into_iter().map(rejected).collect();
-        self.answer(&mut answers, &mut Vec::new(), drop);
+        let mut responses = unseen.into_iter().map(rejected).collect();
+        self.answer(&mut responses, &mut Vec::new(), drop);
     }
 }
 
@@ -337,19 +343,19 @@ impl Future for Reply {
     type Output = Answer;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
-        let answer = match &self.0 {
+        let response = match &self.0 {
             Stage::Refused(refusal) => Answer::Refused(*refusal),
             Stage::Waiting(id, calls) => {
-                let looked = lock(&calls.queue).pending.poll(*id, context.waker());
-                let Some(answer) = looked else {
+                let polled = lock(&calls.queue).pending.poll(*id, context.waker());
+                let Some(response) = polled else {
                     return Poll::Pending;
                 };
-                answer
+                response
             }
             Stage::Done => panic!("Reply polled after completion"),
         };
         self.0 = Stage::Done;
-        Poll::Ready(answer)
+        Poll::Ready(response)
     }
 }
 

@@ -49,11 +49,11 @@ struct LeaderChange {
 
 impl LeaderChange {
     fn log(&self, before: &Housekeeping, round_trips: &dyn Fn() -> Vec<(NodeId, Duration)>) {
-        let (group, me, waits) = (self.group.0, self.me, self.disk_waits);
-        if before.leader == Some(me) && waits >= DISK_HANGS {
+        let (group, me, disk_waits) = (self.group.0, self.me, self.disk_waits);
+        if before.leader == Some(me) && disk_waits >= DISK_HANGS {
             tracing::warn!(
                 group,
-                "this node is no longer the leader: a disk write has been pending for {waits:?}"
+                "this node is no longer the leader: a disk write has been pending for {disk_waits:?}"
             );
         }
         let epoch = self
@@ -66,8 +66,8 @@ impl LeaderChange {
                 // Some transports do not report round trips.
                 let is_lost =
                     |node| !connected.is_empty() && connected.iter().all(|(peer, _)| *peer != node);
-                let why = election_reason(me, before.led, is_lost);
-                tracing::info!(group, epoch, "this node leads: {why}");
+                let reason = election_reason(me, before.led, is_lost);
+                tracing::info!(group, epoch, "this node leads: {reason}");
             }
             Some(leader) => tracing::info!(group, epoch, "node {leader} leads"),
             None => tracing::info!(group, epoch, "no leader is known"),
@@ -147,8 +147,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let busy = channel.works_for(now);
         self.counters.service_busy_ns.set_span(busy);
         // A busy follower does not block the group, and may be restoring a large state.
-        let leads = self.protocol.leader() == Some(self.outbound.node);
-        let hangs = leads && busy >= SERVICE_HANGS;
+        let is_leader = self.protocol.leader() == Some(self.outbound.node);
+        let hangs = is_leader && busy >= SERVICE_HANGS;
         if hangs && !self.housekeeping.service_hangs {
             let (group, applied) = (self.records.reports.group(), self.counters.applied.get());
             log_hung_service(group, applied, busy, channel.lacks_thread());
@@ -199,9 +199,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             durable: self.gate.durable(),
             disk_full: self.records.reports.is_full(),
         });
-        let led = (self.protocol.leader_epoch(), leader);
+        let leadership = (self.protocol.leader_epoch(), leader);
         self.led
-            .send_if_modified(|known| mem::replace(known, led) != led);
+            .send_if_modified(|published| mem::replace(published, leadership) != leadership);
     }
 }
 
@@ -212,10 +212,10 @@ mod tests {
     #[test]
     fn a_new_leader_names_the_one_before_and_what_is_known_of_it() {
         let [me, other] = [1, 2].map(NodeId);
-        let why = |before, is_lost| election_reason(me, before, |_| is_lost);
-        assert_eq!(why(None, false), "it knew of no leader before");
-        assert!(why(Some(me), true).starts_with("it led before"));
-        assert!(why(Some(other), true).ends_with("node 2, which led before, is lost"));
-        assert!(why(Some(other), false).starts_with("node 2 led before"));
+        let reason = |before, is_lost| election_reason(me, before, |_| is_lost);
+        assert_eq!(reason(None, false), "it knew of no leader before");
+        assert!(reason(Some(me), true).starts_with("it led before"));
+        assert!(reason(Some(other), true).ends_with("node 2, which led before, is lost"));
+        assert!(reason(Some(other), false).starts_with("node 2 led before"));
     }
 }

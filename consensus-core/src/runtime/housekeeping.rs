@@ -42,9 +42,9 @@ pub(super) struct Housekeeping {
     pub(super) warned: Option<String>,
     pub(super) space: SpaceGuard,
     /// When a snapshot was last requested.
-    asked: Option<Time>,
+    snapshot_requested_at: Option<Time>,
     /// The start of the current measurement of the write rate, and the bytes written by then.
-    looked: Option<(Time, u64)>,
+    rate_sample: Option<(Time, u64)>,
 }
 
 impl Housekeeping {
@@ -56,26 +56,28 @@ impl Housekeeping {
     /// Whether the group, which has written `appended` bytes in total, writes almost nothing. Call
     /// this periodically.
     pub(super) fn is_quiet(&mut self, now: Time, appended: u64) -> bool {
-        let (since, before) = *self.looked.get_or_insert((now, appended));
+        let (since, before) = *self.rate_sample.get_or_insert((now, appended));
         if now.since(since) < QUIET {
             return false;
         }
-        self.looked = Some((now, appended));
+        self.rate_sample = Some((now, appended));
         appended - before < RECLAIM_BYTES
     }
 
     /// Resets the rate limit on snapshot requests, because the last snapshot has shortened the log.
     pub(super) fn log_is_short(&mut self) {
-        (self.asked, self.looked) = (None, None);
+        (self.snapshot_requested_at, self.rate_sample) = (None, None);
     }
 
     /// Whether a snapshot may be requested now. If so, records the request.
     pub(super) fn may_ask_for_snapshot(&mut self, now: Time) -> bool {
-        let may = self.asked.is_none_or(|at| now.since(at) >= SNAPSHOT_WITHIN);
-        if may {
-            self.asked = Some(now);
+        let may_request = self
+            .snapshot_requested_at
+            .is_none_or(|requested_at| now.since(requested_at) >= SNAPSHOT_WITHIN);
+        if may_request {
+            self.snapshot_requested_at = Some(now);
         }
-        may
+        may_request
     }
 
     /// When a node wakes only for this work.
@@ -117,13 +119,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             None if !self.records.disk.is_shared() => self.housekeeping.log_is_short(),
             None => {}
         }
-        if let Some(keeper) = &self.keeper {
+        if let Some(snapshot_store) = &self.keeper {
             let (last, done) = self.reached();
             while let Some(id) = self
                 .snapshot_dependency
                 .look(self.protocol.snapshot(), last, done)
             {
-                keeper.rests_on(id);
+                snapshot_store.rests_on(id);
             }
         }
         self.keep_room(now);
@@ -138,10 +140,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             Application::Together(_) => 0,
             Application::Apart(channel, _) => channel.waiting.load(SeqCst) as u64,
         };
-        let held = self.outbound.events.len() + self.effects.events.len();
+        let pending_events = self.outbound.events.len() + self.effects.events.len();
         let last = Reached {
             record: self.effects.last(),
-            events: self.told + held as u64,
+            events: self.told + pending_events as u64,
         };
         let done = Reached {
             record: self.gate.durable(),
@@ -169,8 +171,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // records, which take a sector each. But if a group has the log to itself and its state is
         // larger than the log, a snapshot would write more than it frees.
         let disk = &self.records.disk;
-        let pays = disk.is_shared() || disk.length().is_none_or(|length| length > reports.size());
-        let is_due = pays && (is_old || self.housekeeping.is_quiet(now, self.records.bytes));
+        let is_worthwhile =
+            disk.is_shared() || disk.length().is_none_or(|length| length > reports.size());
+        let is_due =
+            is_worthwhile && (is_old || self.housekeeping.is_quiet(now, self.records.bytes));
         // A service that does not report the size of its next snapshot has no room kept for it. Take
         // that snapshot early: at worst it is as large as the last one plus the whole log.
         let needed = reports.size() + disk.length().unwrap_or(0);

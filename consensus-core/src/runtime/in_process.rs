@@ -92,7 +92,7 @@ pub fn parts<A: Runnable>(
     options: &Options,
 ) -> Vec<NodeParts<A, Peers<A::Message>>> {
     let members = Members::new((1..=nodes).map(NodeId)).expect("a possible number of members");
-    let ends: Vec<_> = members
+    let endpoints: Vec<_> = members
         .iter()
         .map(|node| {
             let reports = Reports::new(GroupId(0));
@@ -100,8 +100,8 @@ pub fn parts<A: Runnable>(
             (node, reports, inbox)
         })
         .collect();
-    let of = |(node, reports, inbox): &(NodeId, Reports, Inbox<A::Message>)| {
-        let inboxes = ends.iter().map(|(node, _, inbox)| (*node, inbox));
+    let parts_of = |(node, reports, inbox): &(NodeId, Reports, Inbox<A::Message>)| {
+        let inboxes = endpoints.iter().map(|(node, _, inbox)| (*node, inbox));
         let mut options = options.clone();
         options.seed = options.seed.wrapping_add(u64::from(node.0));
         NodeParts {
@@ -118,5 +118,5 @@ pub fn parts<A: Runnable>(
             transport: Peers::new(*node, inboxes),
         }
     };
-    ends.iter().map(of).collect()
+    endpoints.iter().map(parts_of).collect()
 }

@@ -29,7 +29,7 @@ impl<M> Clone for Inbox<M> {
 pub struct Stopped;
 
 /// A received message: its sender, the number of bytes that it is accounted as, and the message.
-pub(super) type Arrived<M> = (NodeId, u32, M);
+pub(super) type ReceivedMessage<M> = (NodeId, u32, M);
 
 #[derive(Debug)]
 struct Shared<M> {
@@ -53,7 +53,7 @@ struct Lanes<M> {
 
 #[derive(Debug)]
 struct Lane<M> {
-    items: VecDeque<Arrived<M>>,
+    items: VecDeque<ReceivedMessage<M>>,
     bytes: usize,
 }
 
@@ -180,21 +180,21 @@ impl<M> Inbox<M> {
             && (lane.items.is_empty() || lane.bytes + bytes <= self.0.bytes_limit)
     }
 
-    /// For the pump: swaps the lanes that `reads` allows into the corresponding lanes of `taken`,
+    /// For the pump: swaps the lanes that `reads` allows into the corresponding lanes of `batch`,
     /// if those are empty.
-    pub(super) fn take(&self, taken: &mut Taken<M>, reads: Reads) {
+    pub(super) fn take(&self, batch: &mut Taken<M>, reads: Reads) {
         let mut lanes = lock(&self.0.lanes);
-        if reads != Reads::Nothing && taken.control.is_empty() {
-            lanes.control.swap(&mut taken.control);
+        if reads != Reads::Nothing && batch.control.is_empty() {
+            lanes.control.swap(&mut batch.control);
         }
-        if reads == Reads::Everything && taken.log.is_empty() {
-            lanes.log.swap(&mut taken.log);
+        if reads == Reads::Everything && batch.log.is_empty() {
+            lanes.log.swap(&mut batch.log);
         }
         if !lanes.unreachable.is_empty() {
-            taken.unreachable = mem::take(&mut lanes.unreachable);
+            batch.unreachable = mem::take(&mut lanes.unreachable);
         }
-        taken.dropped = lanes.dropped;
-        taken.bytes = lanes.bytes;
+        batch.dropped = lanes.dropped;
+        batch.bytes = lanes.bytes;
         if mem::take(&mut lanes.has_waiters) {
             self.0.space.notify_waiters();
         }
@@ -222,8 +222,8 @@ pub(super) enum Reads {
 /// The input that the pump has taken but not yet handled.
 #[derive(Debug)]
 pub(super) struct Taken<M> {
-    pub(super) control: VecDeque<Arrived<M>>,
-    pub(super) log: VecDeque<Arrived<M>>,
+    pub(super) control: VecDeque<ReceivedMessage<M>>,
+    pub(super) log: VecDeque<ReceivedMessage<M>>,
     pub(super) unreachable: SortedSet<NodeId>,
     /// The total number of messages dropped because a lane was full.
     pub(super) dropped: u64,
@@ -252,7 +252,7 @@ impl<M> Lanes<M> {
     }
 
     #[inline]
-    fn push(&mut self, class: Class, arrived: Arrived<M>) {
+    fn push(&mut self, class: Class, arrived: ReceivedMessage<M>) {
         self.bytes += u64::from(arrived.1);
         let lane = self.lane(class);
         lane.bytes += arrived.1 as usize;
@@ -267,7 +267,7 @@ impl<M> Lane<M> {
         }
     }
 
-    fn swap(&mut self, empty: &mut VecDeque<Arrived<M>>) {
+    fn swap(&mut self, empty: &mut VecDeque<ReceivedMessage<M>>) {
         mem::swap(&mut self.items, empty);
         self.bytes = 0;
     }

@@ -63,9 +63,13 @@ mod tests {
 
     #[test]
     fn a_log_may_lose_its_tail_but_no_committed_entry() {
-        let holds = |now| catch_unwind(|| check_log(Some(&view(2, 5, 9)), &now)).is_ok();
-        assert!(holds(view(2, 5, 5)) && holds(view(20, 20, 20)));
-        assert!(!holds(view(2, 4, 9)) && !holds(view(2, 5, 4)) && !holds(view(6, 5, 9)));
+        let passes_check = |now| catch_unwind(|| check_log(Some(&view(2, 5, 9)), &now)).is_ok();
+        assert!(passes_check(view(2, 5, 5)) && passes_check(view(20, 20, 20)));
+        assert!(
+            !passes_check(view(2, 4, 9))
+                && !passes_check(view(2, 5, 4))
+                && !passes_check(view(6, 5, 9))
+        );
     }
 
     #[test]

@@ -53,8 +53,8 @@ impl ManageError {
     ///
     /// # Errors
     /// Every response other than [`Answer::Done`].
-    pub fn decode<T: Field>(answer: Answer) -> Result<T, Self> {
-        let refusal = match answer {
+    pub fn decode<T: Field>(response: Answer) -> Result<T, Self> {
+        let refusal = match response {
             Answer::Done(result) => return read(result),
             Answer::Unknown => return Err(Self::Unknown),
             Answer::Refused(refusal) => refusal,
@@ -106,7 +106,7 @@ fn read<T: Field>(result: Bytes) -> Result<T, ManageError> {
 pub trait Management: Sync {
     /// Sends one request, without retries. Pass the response to [`ManageError::decode`]. Returns
     /// [`Answer::Unknown`] after `within`.
-    fn manage(&self, what: Manage, within: Duration) -> impl Future<Output = Answer> + Send;
+    fn manage(&self, request: Manage, within: Duration) -> impl Future<Output = Answer> + Send;
 
     /// Applies `changes` atomically, and waits until they are committed and in effect. Returns the
     /// index of the membership entry. Does not retry after a transient rejection.
@@ -171,14 +171,14 @@ pub trait Management: Sync {
         within: Duration,
     ) -> impl Future<Output = Result<Index, ManageError>> + Send {
         async move {
-            let began = Instant::now();
+            let started_at = Instant::now();
             match self.remove(member.node, within).await {
                 // No longer a member: an earlier attempt has already removed it.
                 Ok(_) | Err(ManageError::Impossible) => {}
                 Err(error) => return Err(error),
             }
-            let left = within.saturating_sub(began.elapsed());
-            self.add_learner(member, left).await
+            let remaining = within.saturating_sub(started_at.elapsed());
+            self.add_learner(member, remaining).await
         }
     }
 
@@ -198,20 +198,20 @@ pub trait Management: Sync {
             let remaining = move || within.saturating_sub(asked_at.elapsed());
             // Do not retry without a named target: a pending election may still move leadership,
             // and a retry could move it back.
-            let mut left = if to.is_some() { TRANSFERS - 1 } else { 0 };
+            let mut retries_left = if to.is_some() { TRANSFERS - 1 } else { 0 };
             loop {
-                let began = Instant::now();
-                let asked = self.manage(Manage::Transfer(to), remaining());
-                let led = ManageError::decode(asked.await);
+                let started_at = Instant::now();
+                let reply = self.manage(Manage::Transfer(to), remaining());
+                let result = ManageError::decode(reply.await);
                 // A leader accepts no commands during a transfer, so let it serve for as long
                 // before the next attempt. Skip an attempt that would not finish in time.
-                let took = began.elapsed().max(PAUSE);
-                let has_failed = led == Err(ManageError::TransferFailed);
-                if !has_failed || left == 0 || 3 * took > remaining() {
-                    return led;
+                let elapsed = started_at.elapsed().max(PAUSE);
+                let has_failed = result == Err(ManageError::TransferFailed);
+                if !has_failed || retries_left == 0 || 3 * elapsed > remaining() {
+                    return result;
                 }
-                left -= 1;
-                sleep(took).await;
+                retries_left -= 1;
+                sleep(elapsed).await;
             }
         }
     }
@@ -228,16 +228,16 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     within: Duration,
     mut attempt: impl FnMut(Duration) -> F,
 ) -> Result<Index, ManageError> {
-    let began = Instant::now();
-    let left = move || within.saturating_sub(began.elapsed());
+    let started_at = Instant::now();
+    let remaining = move || within.saturating_sub(started_at.elapsed());
     match attempt(within).await {
         Err(ManageError::Unknown) => {}
-        known => return known,
+        definite => return definite,
     }
-    while PAUSE < left() {
+    while PAUSE < remaining() {
         sleep(PAUSE).await;
-        match attempt(left()).await {
-            known @ (Ok(_) | Err(ManageError::Impossible)) => return known,
+        match attempt(remaining()).await {
+            definite @ (Ok(_) | Err(ManageError::Impossible)) => return definite,
             // No other response reveals the outcome of the first attempt.
             Err(error @ ManageError::Refused(_)) if !error.is_passing() => break,
             Err(_) => {}
@@ -252,13 +252,13 @@ async fn change_with_retries<G: Management + ?Sized>(
     change: MemberChange,
     within: Duration,
 ) -> Result<Index, ManageError> {
-    let began = Instant::now();
-    let left = move || within.saturating_sub(began.elapsed());
+    let started_at = Instant::now();
+    let remaining = move || within.saturating_sub(started_at.elapsed());
     let mut rejected = None;
     loop {
-        let asked = group.change_members(vec![change.clone()], left());
-        match asked.await {
-            Err(error) if error.is_passing() && PAUSE < left() => {
+        let reply = group.change_members(vec![change.clone()], remaining());
+        match reply.await {
+            Err(error) if error.is_passing() && PAUSE < remaining() => {
                 rejected = Some(error);
                 sleep(PAUSE).await;
             }
@@ -267,16 +267,16 @@ async fn change_with_retries<G: Management + ?Sized>(
             Err(ManageError::NotLeader(None)) if rejected.is_some() => {
                 return Err(rejected.unwrap_or(ManageError::Unknown));
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
 
 /// Manages the group through the local node, which must be the leader.
 impl Management for Handle {
-    async fn manage(&self, what: Manage, within: Duration) -> Answer {
-        let asked: Reply = Self::manage(self, what);
-        timeout(within, asked).await.unwrap_or(Answer::Unknown)
+    async fn manage(&self, request: Manage, within: Duration) -> Answer {
+        let reply: Reply = Self::manage(self, request);
+        timeout(within, reply).await.unwrap_or(Answer::Unknown)
     }
 }
 
@@ -291,32 +291,38 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_change_whose_response_is_lost_is_retried() {
         use ManageError::{Impossible, NotLeader, Unknown};
-        let ended = async |answers: &[Result<Index, ManageError>]| {
-            let mut answers = answers.iter().copied();
-            let attempt = |_| core::future::ready(answers.next().unwrap_or(Err(NotLeader(None))));
+        let final_result = async |results: &[Result<Index, ManageError>]| {
+            let mut results = results.iter().copied();
+            let attempt = |_| core::future::ready(results.next().unwrap_or(Err(NotLeader(None))));
             until_known(Duration::from_secs(1), attempt).await
         };
-        let (lost, made) = (Err(Unknown), Ok(Index(7)));
-        assert_eq!(ended(&[lost, lost, Err(NotLeader(None)), made]).await, made);
-        assert_eq!(ended(&[lost, Err(Impossible)]).await, Err(Impossible));
-        assert_eq!(ended(&[lost]).await, lost);
+        let (lost, applied) = (Err(Unknown), Ok(Index(7)));
+        assert_eq!(
+            final_result(&[lost, lost, Err(NotLeader(None)), applied]).await,
+            applied
+        );
+        assert_eq!(
+            final_result(&[lost, Err(Impossible)]).await,
+            Err(Impossible)
+        );
+        assert_eq!(final_result(&[lost]).await, lost);
         let denied = Err(ManageError::Refused(Refusal::Unmanaged));
-        assert_eq!(ended(&[lost, denied, made]).await, lost);
-        let unled = Err(NotLeader(None));
-        assert_eq!(ended(&[unled, made]).await, unled);
+        assert_eq!(final_result(&[lost, denied, applied]).await, lost);
+        let no_leader = Err(NotLeader(None));
+        assert_eq!(final_result(&[no_leader, applied]).await, no_leader);
     }
 
     /// A group in which a transfer succeeds only after this many failures.
-    struct Slow(Mutex<u8>);
+    struct FlakyGroup(Mutex<u8>);
 
-    impl Management for Slow {
-        async fn manage(&self, what: Manage, _: Duration) -> Answer {
-            let mut left = self.0.lock().expect("nobody panics");
-            if *left > 0 {
-                *left -= 1;
+    impl Management for FlakyGroup {
+        async fn manage(&self, request: Manage, _: Duration) -> Answer {
+            let mut scripted = self.0.lock().expect("nobody panics");
+            if *scripted > 0 {
+                *scripted -= 1;
                 return Answer::Refused(Refusal::TransferFailed);
             }
-            let Manage::Transfer(to) = what else {
+            let Manage::Transfer(to) = request else {
                 return Answer::Refused(Refusal::Impossible);
             };
             let mut leader = Vec::new();
@@ -329,7 +335,7 @@ mod tests {
     async fn leadership_is_offered_to_a_named_node_a_few_times() {
         let within = Duration::from_secs(1);
         let transfer = async |times, to| {
-            let group = Slow(Mutex::new(times));
+            let group = FlakyGroup(Mutex::new(times));
             group.transfer_leadership(to, within).await
         };
         let failed = Err(ManageError::TransferFailed);
@@ -340,9 +346,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_may_take_as_long_as_it_takes() {
-        let group = Slow(Mutex::new(1));
-        let led = group.transfer_leadership(Some(NodeId(2)), Duration::MAX);
-        assert_eq!(led.await, Ok(NodeId(2)));
+        let group = FlakyGroup(Mutex::new(1));
+        let result = group.transfer_leadership(Some(NodeId(2)), Duration::MAX);
+        assert_eq!(result.await, Ok(NodeId(2)));
         let member = Member {
             node: NodeId(2),
             disk: DiskId(7),

@@ -34,8 +34,8 @@ pub(super) struct Queued<M> {
     urgent: bool,
     /// Messages that can wait. They are withheld from the transport: if groups share its queues,
     /// any group's next message would flush them and wake a replica needlessly.
-    late: Vec<(NodeId, M)>,
-    /// When the messages in `late` must be sent.
+    deferred: Vec<(NodeId, M)>,
+    /// When the messages in `deferred` must be sent.
     due: Option<Time>,
     /// See [`Algorithm::supersedes`](crate::Algorithm::supersedes).
     supersedes: fn(&M, &M) -> bool,
@@ -45,7 +45,7 @@ impl<M> Queued<M> {
     pub(super) const fn new(supersedes: fn(&M, &M) -> bool) -> Self {
         Self {
             urgent: false,
-            late: Vec::new(),
+            deferred: Vec::new(),
             due: None,
             supersedes,
         }
@@ -67,20 +67,20 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// next urgent one, or when their delay expires.
     pub(super) fn flush(&mut self, now: Time) {
         if self.sends(now) {
-            self.sent += self.queued.late.len() as u64;
-            for (to, message) in self.queued.late.drain(..) {
+            self.sent += self.queued.deferred.len() as u64;
+            for (to, message) in self.queued.deferred.drain(..) {
                 self.transport.send(to, message);
             }
             self.transport.flush();
             (self.queued.urgent, self.queued.due) = (false, None);
-        } else if !self.queued.late.is_empty() && self.queued.due.is_none() {
+        } else if !self.queued.deferred.is_empty() && self.queued.due.is_none() {
             self.queued.due = Some(now + DELAY_MAX);
         }
     }
 
     /// Sends the delayed messages to `to` ahead of `urgent`, unless it supersedes them.
     fn send_late(&mut self, to: NodeId, urgent: &M) {
-        for (_, message) in self.queued.late.extract_if(.., |(node, _)| *node == to) {
+        for (_, message) in self.queued.deferred.extract_if(.., |(node, _)| *node == to) {
             if !(self.queued.supersedes)(urgent, &message) {
                 self.sent += 1;
                 self.transport.send(to, message);
@@ -96,10 +96,10 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
             return self.home.push(message);
         }
         if message.can_wait() {
-            return self.queued.late.push((to, message));
+            return self.queued.deferred.push((to, message));
         }
         self.queued.urgent = true;
-        if !self.queued.late.is_empty() {
+        if !self.queued.deferred.is_empty() {
             self.send_late(to, &message);
         }
         self.sent += 1;
@@ -211,8 +211,11 @@ mod tests {
         assert_eq!(outbound.transport.0, [], "another group would send it");
         outbound.message(NodeId(2), Message::Vote { round: 2 });
         outbound.flush(start);
-        let both = vec![Message::Announce { round: 1 }, Message::Vote { round: 2 }];
-        assert_eq!((&outbound.transport.1, outbound.due()), (&vec![both], None));
+        let messages = vec![Message::Announce { round: 1 }, Message::Vote { round: 2 }];
+        assert_eq!(
+            (&outbound.transport.1, outbound.due()),
+            (&vec![messages], None)
+        );
         outbound.message(NodeId(2), Message::Announce { round: 3 });
         outbound.flush(start);
         assert!(!outbound.sends(start) && outbound.sends(start + DELAY_MAX));

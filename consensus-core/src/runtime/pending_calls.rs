@@ -90,13 +90,13 @@ impl PendingCalls {
         }) = self.entry(id)
         {
             match waiting {
-                Some(known) => known.clone_from(waker),
+                Some(registered) => registered.clone_from(waker),
                 None => *waiting = Some(waker.clone()),
             }
             return None;
         }
         match self.end(id) {
-            Some(State::Answered(answer)) => Some(answer),
+            Some(State::Answered(response)) => Some(response),
             _ => None,
         }
     }
@@ -118,16 +118,16 @@ impl PendingCalls {
 
     /// For the service: stores the response. Returns `None` if the call has already completed.
     #[inline]
-    pub(super) fn answer(&mut self, id: CallId, answer: Answer) -> Option<Over> {
+    pub(super) fn answer(&mut self, id: CallId, response: Answer) -> Option<Over> {
         let entry = self.entry(id)?;
         match &mut entry.state {
             State::Waiting(waker) => {
-                let ended = Over {
+                let completion = Over {
                     waker: waker.take(),
                     accepted: entry.accepted,
                 };
-                entry.state = State::Answered(answer);
-                Some(ended)
+                entry.state = State::Answered(response);
+                Some(completion)
             }
             State::Abandoned => {
                 self.end(id);
@@ -187,15 +187,15 @@ mod tests {
     #[test]
     fn an_abandoned_call_ends_once() {
         let mut pending = PendingCalls::default();
-        let [told, answered] = [(); 2].map(|()| pending.begin(None));
-        assert!(pending.abandon(told) && pending.abandon(answered));
+        let [abandoned, answered] = [(); 2].map(|()| pending.begin(None));
+        assert!(pending.abandon(abandoned) && pending.abandon(answered));
         assert!(pending.waiting().is_empty());
-        assert!(pending.release(told) && !pending.release(told));
+        assert!(pending.release(abandoned) && !pending.release(abandoned));
         assert!(pending.answer(answered, Answer::Unknown).is_some());
         assert!(!pending.release(answered));
-        let late = pending.begin(None);
-        assert!(pending.answer(late, Answer::Unknown).is_some());
-        assert!(!pending.abandon(late), "the service has done with it");
+        let late_call = pending.begin(None);
+        assert!(pending.answer(late_call, Answer::Unknown).is_some());
+        assert!(!pending.abandon(late_call), "the service has done with it");
         assert_eq!(pending.free.len(), pending.entries.len());
     }
 }

@@ -104,13 +104,13 @@ pub(super) enum Application<A: Algorithm> {
 }
 
 /// Closes a node's inbox and call queue when it is dropped.
-struct Closing<A: Algorithm> {
+struct CloseGuard<A: Algorithm> {
     inbox: Inbox<A::Message>,
     calls: Arc<Calls>,
     channel: Option<Arc<ServiceChannel<A>>>,
 }
 
-impl<A: Algorithm> Closing<A> {
+impl<A: Algorithm> CloseGuard<A> {
     fn new<T>(pump: &Pump<A, T>) -> Self {
         Self {
             inbox: pump.inbox.clone(),
@@ -123,7 +123,7 @@ impl<A: Algorithm> Closing<A> {
     }
 }
 
-impl<A: Algorithm> Drop for Closing<A> {
+impl<A: Algorithm> Drop for CloseGuard<A> {
     fn drop(&mut self) {
         self.inbox.stop();
         self.calls.stop();
@@ -136,7 +136,7 @@ impl<A: Algorithm> Drop for Closing<A> {
 /// Waits for the task of the `service`, if it has one, and closes the disk. Returns the first
 /// failure. Boxed, so that it is compiled once and not for each protocol.
 fn shut_down(
-    ended: Result<(), NodeError>,
+    result: Result<(), NodeError>,
     service: Option<JoinHandle<()>>,
     records: Records,
     calls: &Calls,
@@ -163,7 +163,7 @@ fn shut_down(
                 true
             }
         };
-        ended?;
+        result?;
         if !is_closed {
             return Err(NodeError::Panicked { task: "disk" });
         }
@@ -192,8 +192,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// hold two copies of it.
     pub(super) async fn run(mut self: Box<Self>) -> Result<(), NodeError> {
         // Closes the inbox and the call queue on every exit path, including a panic.
-        let closing = Closing::new(&self);
-        let ended = self.run_to_the_end().await;
+        let closing = CloseGuard::new(&self);
+        let result = self.run_to_the_end().await;
         drop(closing);
         let Self {
             application,
@@ -205,7 +205,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             Application::Together(_) => None,
             Application::Apart(_, task) => Some(task),
         };
-        shut_down(ended, service, records, &calls).await
+        shut_down(result, service, records, &calls).await
     }
 
     async fn run_to_the_end(&mut self) -> Result<(), NodeError> {
@@ -256,7 +256,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         armed: &mut Option<Instant>,
         deadline: Option<Time>,
     ) {
-        let wanted = [
+        let wake_at = [
             self.timers.next(),
             self.next_wake(),
             self.housekeeping.wake(),
@@ -266,17 +266,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         .into_iter()
         .flatten()
         .min();
-        if mem::take(&mut self.worked) && self.busy_poll(wanted).await {
+        if mem::take(&mut self.worked) && self.busy_poll(wake_at).await {
             return;
         }
         // Compare on tokio's clock, which falls behind the protocol's when the machine is
         // suspended.
-        let wanted = wanted.map(|wanted| self.clock.instant(wanted));
-        if let Some(wanted) = wanted
-            && armed.is_none_or(|armed| wanted < armed)
+        let wake_at = wake_at.map(|wake_at| self.clock.instant(wake_at));
+        if let Some(wake_at) = wake_at
+            && armed.is_none_or(|armed| wake_at < armed)
         {
-            sleep.as_mut().reset(wanted);
-            *armed = Some(wanted);
+            sleep.as_mut().reset(wake_at);
+            *armed = Some(wake_at);
         }
         tokio::select! {
             biased;
@@ -335,7 +335,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let reads = self.reads();
         self.inbox.take(&mut self.taken, reads);
         let takes_calls = self.takes_calls(reads);
-        let asked = match &mut self.application {
+        let has_requests = match &mut self.application {
             Application::Together(runner) => {
                 if let Some(error) = runner.take_broken() {
                     return Err(error);
@@ -357,14 +357,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.is_drained(now, deadline) {
             return Ok(Turn::Done);
         }
-        let is_due = |moment: Option<Time>| moment.is_some_and(|moment| moment <= now);
+        let is_due = |deadline: Option<Time>| deadline.is_some_and(|deadline| deadline <= now);
         let nothing_new = durable <= self.gate.durable()
             && self.taken.control.is_empty()
             && (self.taken.log.is_empty() || reads != Reads::Everything)
             && self.taken.unreachable.is_empty()
             && self.outbound.home.is_empty()
             && (self.requests.is_empty() || self.holds_requests())
-            && !asked
+            && !has_requests
             && !has_read
             && !is_due(self.timers.next())
             && !is_due(self.next_wake())
@@ -499,11 +499,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.gate
             .open(durable, &mut self.effects, &mut self.outbound);
         let mut deferred = self.records.reports.deferred();
-        let waits = &mut self.records.in_flight;
+        let in_flight = &mut self.records.in_flight;
         let mut newest = None;
-        while let Some((last, since)) = waits.pop_front_if(|(last, _)| *last <= durable) {
+        while let Some((last, since)) = in_flight.pop_front_if(|(last, _)| *last <= durable) {
             let report = deferred.iter().find(|(reported, _)| *reported >= last);
-            let synced = report.map_or(now, |(_, at)| self.clock.time(*at).min(now));
+            let synced = report.map_or(now, |(_, reported_at)| {
+                self.clock.time(*reported_at).min(now)
+            });
             self.counters.sync_count.add(1);
             self.counters.sync_ns.span(synced.since(since));
             newest = Some((synced, since));
@@ -518,7 +520,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     fn receive(&mut self, now: Time, reads: Reads) {
-        let (me, mut left) = (self.outbound.node, self.options.batch);
+        let (me, mut budget) = (self.outbound.node, self.options.batch);
         for message in mem::take(&mut self.outbound.home) {
             let input = Input::Receive { from: me, message };
             self.protocol.handle(now, input, &mut self.effects);
@@ -534,8 +536,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             (&mut self.taken.control, usize::MAX),
             (&mut self.taken.log, log_max),
         ] {
-            let count = lane.len().min(left).min(max);
-            left -= count;
+            let count = lane.len().min(budget).min(max);
+            budget -= count;
             for (from, _, message) in lane.drain(..count) {
                 // A message that can wait was piggybacked on another and does not indicate load.
                 self.inputs += usize::from(!message.can_wait());
@@ -543,7 +545,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     .handle(now, Input::Receive { from, message }, &mut self.effects);
             }
         }
-        let count = self.options.batch - left;
+        let count = self.options.batch - budget;
         self.counters.messages_received.add(count as u64);
     }
 }

@@ -86,7 +86,7 @@ pub fn recover<A: Algorithm>(
     };
     let replay = || {
         let decoded = records.iter().map(&mut next);
-        let decoded = decoded.map_while(|next| next.map_err(|why| error = Some(why)).ok());
+        let decoded = decoded.map_while(|next| next.map_err(|cause| error = Some(cause)).ok());
         let mut decoded = decoded.fuse();
         let protocol = A::recover_within(config, boot, decoded.by_ref(), log_memory);
         // A protocol may ignore its records, but the next LSN must follow the last of them.
@@ -139,7 +139,9 @@ impl<A: Algorithm, T> Pump<A, T> {
         }
         if let Some(next) = next.filter(|next| *next <= last) {
             self.entries.pending = Some((read, log, next));
-        } else if let Some((_, eviction)) = self.protocol.evictions().find(|(it, _)| *it == log) {
+        } else if let Some((_, eviction)) =
+            self.protocol.evictions().find(|(log_id, _)| *log_id == log)
+        {
             eviction
                 .load(&read)
                 .map_err(|missing| DiskFailure::Broken {

@@ -39,13 +39,13 @@ type CommitIndexRequest = oneshot::Sender<Committed>;
 /// Requests for the commit index, queued for the service by any task.
 #[derive(Default)]
 pub(super) struct CommitIndexRequests {
-    asked: Mutex<Asked>,
-    is_asked: AtomicBool,
+    queue: Mutex<RequestQueue>,
+    has_requests: AtomicBool,
     service: OnceLock<Waker>,
 }
 
 #[derive(Default)]
-struct Asked {
+struct RequestQueue {
     waiting: Vec<CommitIndexRequest>,
     has_ended: bool,
 }
@@ -53,28 +53,30 @@ struct Asked {
 impl CommitIndexRequests {
     /// Requests the commit index. Returns `None` if the node stops first.
     pub(super) async fn ask(&self) -> Option<Committed> {
-        let (question, answer) = oneshot::channel();
-        self.put([question]);
+        let (request, response) = oneshot::channel();
+        self.put([request]);
         if let Some(service) = self.service.get() {
             service.wake_by_ref();
         }
-        answer.await.ok()
+        response.await.ok()
     }
 
-    fn put(&self, questions: impl IntoIterator<Item = CommitIndexRequest>) {
-        let mut asked = lock(&self.asked);
-        if !asked.has_ended {
+    fn put(&self, index_requests: impl IntoIterator<Item = CommitIndexRequest>) {
+        let mut queue = lock(&self.queue);
+        if !queue.has_ended {
             // Drop requests whose caller has given up.
-            let questions = questions.into_iter().filter(|asked| !asked.is_closed());
-            asked.waiting.extend(questions);
-            self.is_asked.store(!asked.waiting.is_empty(), SeqCst);
+            let index_requests = index_requests
+                .into_iter()
+                .filter(|request| !request.is_closed());
+            queue.waiting.extend(index_requests);
+            self.has_requests.store(!queue.waiting.is_empty(), SeqCst);
         }
     }
 
     fn take(&self) -> Vec<CommitIndexRequest> {
-        let mut asked = lock(&self.asked);
-        self.is_asked.store(false, SeqCst);
-        mem::take(&mut asked.waiting)
+        let mut queue = lock(&self.queue);
+        self.has_requests.store(false, SeqCst);
+        mem::take(&mut queue.waiting)
     }
 
     /// Registers the service's waker.
@@ -85,7 +87,7 @@ impl CommitIndexRequests {
 
     /// Fails all pending and future requests, because the node has stopped.
     pub(super) fn end(&self) {
-        lock(&self.asked).has_ended = true;
+        lock(&self.queue).has_ended = true;
         self.take();
     }
 }
@@ -97,57 +99,69 @@ pub(super) struct Readiness {
     reading: Vec<(Token, Vec<CommitIndexRequest>)>,
     tokens: u64,
     /// When to retry a rejected read.
-    again: Option<Time>,
+    retry_at: Option<Time>,
     /// The leader that the protocol named when it last rejected a read.
-    referred: Option<NodeId>,
+    leader_hint: Option<NodeId>,
     /// When this leader appends an empty command, unless an entry of its epoch is committed first.
-    owes: Option<Time>,
+    noop_due_at: Option<Time>,
 }
 
 impl Readiness {
-    /// Handles a leader change. `owes` means that this node leads and has applied no entry of its
-    /// epoch.
-    pub(super) fn owe(&mut self, now: Time, owes: bool) {
-        self.owes = owes.then(|| now + EMPTY_COMMAND_DELAY);
+    /// Handles a leader change. `needs_noop` means that this node leads and has applied no entry of
+    /// its epoch.
+    pub(super) fn owe(&mut self, now: Time, needs_noop: bool) {
+        self.noop_due_at = needs_noop.then(|| now + EMPTY_COMMAND_DELAY);
     }
 
     #[inline]
     pub(super) const fn settle(&mut self) {
-        self.owes = None;
+        self.noop_due_at = None;
     }
 
-    pub(super) fn next_wake(&self, questions: &CommitIndexRequests) -> Option<Time> {
-        let is_asked = questions.is_asked.load(SeqCst);
-        let asks = is_asked.then(|| self.again.unwrap_or(Time::ZERO));
-        [self.owes, asks].into_iter().flatten().min()
+    pub(super) fn next_wake(&self, index_requests: &CommitIndexRequests) -> Option<Time> {
+        let is_asked = index_requests.has_requests.load(SeqCst);
+        let next_request_at = is_asked.then(|| self.retry_at.unwrap_or(Time::ZERO));
+        [self.noop_due_at, next_request_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Issues the protocol requests that are due.
     pub(super) fn wake(
         &mut self,
         now: Time,
-        questions: &CommitIndexRequests,
+        index_requests: &CommitIndexRequests,
         requests: &mut Vec<Request>,
     ) {
-        if self.owes.take_if(|moment| *moment <= now).is_some() {
+        if self
+            .noop_due_at
+            .take_if(|deadline| *deadline <= now)
+            .is_some()
+        {
             requests.push(Request::Propose {
                 token: None,
                 commands: Commands::one(&[]),
             });
         }
-        if questions.is_asked.load(SeqCst) && self.again.is_none_or(|moment| moment <= now) {
-            self.again = None;
+        if index_requests.has_requests.load(SeqCst)
+            && self.retry_at.is_none_or(|deadline| deadline <= now)
+        {
+            self.retry_at = None;
             // Count down from the maximum, because the service's own tokens count up from one.
             let token = Token(u64::MAX - self.tokens);
             self.tokens += 1;
-            self.reading.push((token, questions.take()));
+            self.reading.push((token, index_requests.take()));
             requests.push(Request::Read { token });
         }
     }
 
     fn take(&mut self, token: Token) -> Option<Vec<CommitIndexRequest>> {
-        let place = self.reading.iter().position(|(asked, _)| *asked == token)?;
-        Some(self.reading.swap_remove(place).1)
+        let position = self
+            .reading
+            .iter()
+            .position(|(read_token, _)| *read_token == token)?;
+        Some(self.reading.swap_remove(position).1)
     }
 
     /// Handles a completed read. Returns whether it was a readiness read.
@@ -156,11 +170,11 @@ impl Readiness {
         if self.reading.is_empty() {
             return false;
         }
-        let Some(asked) = self.take(token) else {
+        let Some(waiting) = self.take(token) else {
             return false;
         };
-        self.referred = None;
-        answer(asked, Committed::Through(index));
+        self.leader_hint = None;
+        respond(waiting, Committed::Through(index));
         true
     }
 
@@ -169,36 +183,36 @@ impl Readiness {
         &mut self,
         (now, node): (Time, NodeId),
         (token, reason): (Token, &Reason),
-        questions: &CommitIndexRequests,
+        index_requests: &CommitIndexRequests,
     ) -> bool {
-        let Some(asked) = self.take(token) else {
+        let Some(waiting) = self.take(token) else {
             return false;
         };
         let referred = match reason {
             Reason::NotLeader { hint } => hint.filter(|leader| *leader != node),
             // The protocol does not support reads.
             Reason::Impossible => {
-                answer(asked, Committed::OnlyLeaderKnows);
+                respond(waiting, Committed::OnlyLeaderKnows);
                 return true;
             }
             _ => None,
         };
         // One redirect may be due to a leader change. Two to the same node mean leader-only reads.
-        if referred.is_some() && referred == self.referred {
-            answer(asked, Committed::OnlyLeaderKnows);
+        if referred.is_some() && referred == self.leader_hint {
+            respond(waiting, Committed::OnlyLeaderKnows);
             return true;
         }
-        self.referred = referred;
-        self.again = Some(now + RETRY_DELAY);
-        questions.put(asked);
+        self.leader_hint = referred;
+        self.retry_at = Some(now + RETRY_DELAY);
+        index_requests.put(waiting);
         true
     }
 }
 
-fn answer(asked: Vec<CommitIndexRequest>, committed: Committed) {
-    for question in asked {
+fn respond(waiting: Vec<CommitIndexRequest>, committed: Committed) {
+    for request in waiting {
         // The caller may have given up.
-        let _ = question.send(committed);
+        let _ = request.send(committed);
     }
 }
 
@@ -215,16 +229,23 @@ mod tests {
     }
 
     /// The requests issued to the protocol at `now`.
-    fn asks(readiness: &mut Readiness, questions: &CommitIndexRequests, now: Time) -> Vec<Request> {
+    fn issued_requests(
+        readiness: &mut Readiness,
+        index_requests: &CommitIndexRequests,
+        now: Time,
+    ) -> Vec<Request> {
         let mut requests = Vec::new();
-        if readiness.next_wake(questions).is_some_and(|due| due <= now) {
-            readiness.wake(now, questions, &mut requests);
+        if readiness
+            .next_wake(index_requests)
+            .is_some_and(|due| due <= now)
+        {
+            readiness.wake(now, index_requests, &mut requests);
         }
         requests
     }
 
-    fn reads(readiness: &mut Readiness, questions: &CommitIndexRequests, now: Time) -> Token {
-        match asks(readiness, questions, now)[..] {
+    fn reads(readiness: &mut Readiness, index_requests: &CommitIndexRequests, now: Time) -> Token {
+        match issued_requests(readiness, index_requests, now)[..] {
             [Request::Read { token }] => token,
             ref others => panic!("{others:?}"),
         }
@@ -232,88 +253,97 @@ mod tests {
 
     #[test]
     fn a_question_outlives_a_change_of_leader() {
-        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
-        let (question, mut answer) = oneshot::channel();
-        questions.put([question]);
+        let (mut readiness, index_requests) =
+            (Readiness::default(), CommitIndexRequests::default());
+        let (request, mut response) = oneshot::channel();
+        index_requests.put([request]);
         let mut now = at(1);
         for hint in [Some(NodeId(2)), None, Some(ME), Some(NodeId(3))] {
-            let token = reads(&mut readiness, &questions, now);
+            let token = reads(&mut readiness, &index_requests, now);
             let reason = Reason::NotLeader { hint };
-            assert!(readiness.rejected((now, ME), (token, &reason), &questions));
-            assert_eq!(asks(&mut readiness, &questions, now), [], "not immediately");
+            assert!(readiness.rejected((now, ME), (token, &reason), &index_requests));
+            assert_eq!(
+                issued_requests(&mut readiness, &index_requests, now),
+                [],
+                "not immediately"
+            );
             now = now + RETRY_DELAY;
         }
-        let token = reads(&mut readiness, &questions, now);
+        let token = reads(&mut readiness, &index_requests, now);
         assert!(!readiness.answered(Token(1), Index(4)), "a client's read");
-        assert_eq!(answer.try_recv(), Err(TryRecvError::Empty));
+        assert_eq!(response.try_recv(), Err(TryRecvError::Empty));
         assert!(readiness.answered(token, Index(5)));
-        assert_eq!(answer.try_recv(), Ok(Committed::Through(Index(5))));
-        assert_eq!(readiness.next_wake(&questions), None);
+        assert_eq!(response.try_recv(), Ok(Committed::Through(Index(5))));
+        assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
     fn a_protocol_that_reads_at_the_leader_only_is_not_asked_for_ever() {
-        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
-        let (question, mut answer) = oneshot::channel();
-        questions.put([question]);
+        let (mut readiness, index_requests) =
+            (Readiness::default(), CommitIndexRequests::default());
+        let (request, mut response) = oneshot::channel();
+        index_requests.put([request]);
         let hint = Some(NodeId(2));
         for now in [at(1), at(1) + RETRY_DELAY] {
-            let token = reads(&mut readiness, &questions, now);
+            let token = reads(&mut readiness, &index_requests, now);
             let reason = Reason::NotLeader { hint };
-            assert!(readiness.rejected((now, ME), (token, &reason), &questions));
+            assert!(readiness.rejected((now, ME), (token, &reason), &index_requests));
         }
-        assert_eq!(answer.try_recv(), Ok(Committed::OnlyLeaderKnows));
+        assert_eq!(response.try_recv(), Ok(Committed::OnlyLeaderKnows));
     }
 
     #[test]
     fn nobody_is_asked_for_ever() {
-        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
-        let (question, mut answer) = oneshot::channel();
-        questions.put([question]);
-        let token = reads(&mut readiness, &questions, at(1));
-        assert!(readiness.rejected((at(1), ME), (token, &Reason::Impossible), &questions));
+        let (mut readiness, index_requests) =
+            (Readiness::default(), CommitIndexRequests::default());
+        let (request, mut response) = oneshot::channel();
+        index_requests.put([request]);
+        let token = reads(&mut readiness, &index_requests, at(1));
+        assert!(readiness.rejected((at(1), ME), (token, &Reason::Impossible), &index_requests));
         assert_eq!(
-            answer.try_recv(),
+            response.try_recv(),
             Ok(Committed::OnlyLeaderKnows),
             "it reads nothing"
         );
 
-        let (question, given_up) = oneshot::channel();
-        questions.put([question]);
-        let token = reads(&mut readiness, &questions, at(2));
+        let (request, given_up) = oneshot::channel();
+        index_requests.put([request]);
+        let token = reads(&mut readiness, &index_requests, at(2));
         drop(given_up);
         let reason = Reason::NotLeader { hint: None };
-        assert!(readiness.rejected((at(2), ME), (token, &reason), &questions));
-        assert_eq!(readiness.next_wake(&questions), None);
+        assert!(readiness.rejected((at(2), ME), (token, &reason), &index_requests));
+        assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
     fn a_leader_without_an_entry_of_its_own_appends_one_once() {
-        let (mut readiness, questions) = (Readiness::default(), CommitIndexRequests::default());
+        let (mut readiness, index_requests) =
+            (Readiness::default(), CommitIndexRequests::default());
         readiness.owe(at(1), true);
-        assert_eq!(asks(&mut readiness, &questions, at(2)), []);
-        let appended = asks(&mut readiness, &questions, at(1) + EMPTY_COMMAND_DELAY);
+        assert_eq!(issued_requests(&mut readiness, &index_requests, at(2)), []);
+        let appended =
+            issued_requests(&mut readiness, &index_requests, at(1) + EMPTY_COMMAND_DELAY);
         let expected = Request::Propose {
             token: None,
             commands: Commands::one(&[]),
         };
         assert_eq!(appended, vec![expected]);
-        assert_eq!(readiness.next_wake(&questions), None);
+        assert_eq!(readiness.next_wake(&index_requests), None);
     }
 
     #[test]
     fn nobody_waits_for_a_node_that_has_ended() {
-        let questions = CommitIndexRequests::default();
+        let index_requests = CommitIndexRequests::default();
         let [mut before, mut after] = [false, true].map(|has_ended| {
             if has_ended {
-                questions.end();
+                index_requests.end();
             }
-            let (question, answer) = oneshot::channel();
-            questions.put([question]);
-            answer
+            let (request, response) = oneshot::channel();
+            index_requests.put([request]);
+            response
         });
-        for answer in [&mut before, &mut after] {
-            assert_eq!(answer.try_recv(), Err(TryRecvError::Closed));
+        for response in [&mut before, &mut after] {
+            assert_eq!(response.try_recv(), Err(TryRecvError::Closed));
         }
     }
 }

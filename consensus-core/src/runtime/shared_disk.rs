@@ -79,10 +79,10 @@ impl SharedReports {
 }
 
 impl Groups {
-    fn all(&self, tell: impl Fn(&Reports)) {
+    fn all(&self, notify: impl Fn(&Reports)) {
         let groups = self.reports.read();
         let groups = groups.unwrap_or_else(PoisonError::into_inner);
-        groups.values().for_each(tell);
+        groups.values().for_each(notify);
     }
 }
 
@@ -150,7 +150,7 @@ struct Common {
     /// Bytes of all groups that are not durable yet.
     waiting: AtomicUsize,
     /// The last LSN of each group whose replica has stopped.
-    lasts: Mutex<BTreeMap<GroupId, Lsn>>,
+    last_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
 }
 
 impl fmt::Debug for SharedDisk {
@@ -168,7 +168,7 @@ impl SharedDisk {
             keeps: disk.keeps(),
             disk: Mutex::new(Box::new(disk)),
             waiting: AtomicUsize::new(0),
-            lasts: Mutex::default(),
+            last_lsns: Mutex::default(),
         };
         Self {
             common: Arc::new(common),
@@ -198,7 +198,7 @@ impl SharedDisk {
     /// The last LSN that a stopped replica of `group` submitted since the disk was opened, if any.
     #[must_use]
     pub fn last(&self, group: GroupId) -> Option<Lsn> {
-        lock(&self.common.lasts).get(&group).copied()
+        lock(&self.common.last_lsns).get(&group).copied()
     }
 
     /// Whether all records of the last replica of `group` are durable. If it stopped on a full
@@ -286,19 +286,19 @@ struct GroupDisk {
     common: Option<Arc<Common>>,
     reports: Reports,
     shared: SharedReports,
-    unwritten: RefCell<Unwritten>,
+    unwritten: RefCell<Backlog>,
     /// The last submitted record.
     last: Lsn,
 }
 
 /// Batches that are not durable yet.
 #[derive(Default)]
-struct Unwritten {
+struct Backlog {
     batches: VecDeque<(Lsn, usize)>,
     bytes: usize,
 }
 
-impl Unwritten {
+impl Backlog {
     /// Removes the batches up to `durable`, and returns their size in bytes.
     fn forget(&mut self, durable: Lsn) -> usize {
         let mut written = 0;
@@ -326,13 +326,13 @@ impl GroupDisk {
     /// Subtracts `bytes` from the backlog of all groups, and returns the remainder.
     fn settle(&self, bytes: usize) -> usize {
         let before = self.common().waiting.fetch_sub(bytes, SeqCst);
-        let left = before - bytes;
-        if before > WAITING_MAX && left <= WAITING_MAX {
+        let remaining_bytes = before - bytes;
+        if before > WAITING_MAX && remaining_bytes <= WAITING_MAX {
             // Wake all groups: one without pending records stopped reading, and gets no report from
             // the disk.
             self.shared.0.all(|reports| reports.wakeups().notify());
         }
-        left
+        remaining_bytes
     }
 }
 
@@ -420,10 +420,10 @@ impl Drop for GroupDisk {
         if is_shared {
             self.reports.wait_until_written(self.last);
         }
-        let left = self.unwritten.get_mut().bytes;
-        self.settle(left);
+        let remaining_bytes = self.unwritten.get_mut().bytes;
+        self.settle(remaining_bytes);
         if self.last > Lsn::ZERO {
-            lock(&self.common().lasts).insert(self.group, self.last);
+            lock(&self.common().last_lsns).insert(self.group, self.last);
         }
         if is_shared && self.last > Lsn::ZERO {
             let mut unwritten = lock(&self.shared.0.unwritten);

@@ -61,7 +61,7 @@ struct ReportsInner {
     /// The size of the newest known snapshot in bytes, or zero if there is none.
     size: AtomicU64,
     /// A new snapshot interval, in bytes of commands, that the service has not received yet.
-    each: Mutex<Option<usize>>,
+    new_interval: Mutex<Option<usize>>,
     /// The disk space that the service needs to compact the log.
     compaction: Mutex<Option<Compaction>>,
     wakeups: OnceLock<Arc<EventCount>>,
@@ -115,7 +115,7 @@ impl SnapshotReports {
 
     /// Asks the service to take a snapshot after every `bytes` of commands from now on.
     pub(super) fn take_each(&self, bytes: usize) {
-        *lock(&self.0.each) = Some(bytes);
+        *lock(&self.0.new_interval) = Some(bytes);
         self.wake();
     }
 
@@ -168,7 +168,7 @@ impl Snapshots {
 
     /// The new snapshot interval in bytes of commands, if it has changed since the last call.
     pub(super) fn take_changed(&self) -> Option<usize> {
-        lock(&self.reports.0.each).take()
+        lock(&self.reports.0.new_interval).take()
     }
 
     /// Whether a snapshot has been requested since the last call.
@@ -187,11 +187,11 @@ impl Snapshots {
 /// events, because one of them may make it restore an older snapshot.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotDependency {
-    on: Option<SnapshotId>,
+    snapshot: Option<SnapshotId>,
     /// The node's position when the snapshot was first seen. The snapshot's record and all earlier
     /// events are at or before it.
     since: Reached,
-    told: bool,
+    is_reported: bool,
 }
 
 /// A position in a node's log records and in its protocol's events.
@@ -202,30 +202,30 @@ pub(super) struct Reached {
 }
 
 impl SnapshotDependency {
-    /// `on` is the protocol's current snapshot, and `last` its current position. `done` is the
+    /// `current` is the protocol's current snapshot, and `last` its current position. `done` is the
     /// position that is durable and that the service has handled. Returns the snapshot, once, when
     /// older ones may be deleted.
     pub(super) fn look(
         &mut self,
-        on: Option<SnapshotId>,
+        current: Option<SnapshotId>,
         last: Reached,
         done: Reached,
     ) -> Option<SnapshotId> {
         // Finish the pending snapshot first. If each newer one replaced it, a service that always
         // lags would keep any from being reported.
-        if self.on != on && !self.is_waiting() {
-            (self.on, self.since, self.told) = (on, last, false);
+        if self.snapshot != current && !self.is_waiting() {
+            (self.snapshot, self.since, self.is_reported) = (current, last, false);
         }
-        if self.told || done.record < self.since.record || done.events < self.since.events {
+        if self.is_reported || done.record < self.since.record || done.events < self.since.events {
             return None;
         }
-        self.told = true;
-        self.on
+        self.is_reported = true;
+        self.snapshot
     }
 
     /// Whether a snapshot is pending, so that the caller must check again even if the node is idle.
     pub(super) const fn is_waiting(&self) -> bool {
-        self.on.is_some() && !self.told
+        self.snapshot.is_some() && !self.is_reported
     }
 }
 
@@ -235,18 +235,33 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_rested_on_once_its_record_is_durable_and_all_events_before_are_handled() {
-        let at = |record, events| Reached {
+        let reached_at = |record, events| Reached {
             record: Lsn(record),
             events,
         };
         let mut snapshot_dependency = SnapshotDependency::default();
         let id = Some(SnapshotId(7));
-        assert_eq!(snapshot_dependency.look(None, at(3, 0), at(3, 0)), None);
-        assert_eq!(snapshot_dependency.look(id, at(5, 2), at(4, 2)), None);
-        assert_eq!(snapshot_dependency.look(id, at(9, 4), at(5, 1)), None);
+        assert_eq!(
+            snapshot_dependency.look(None, reached_at(3, 0), reached_at(3, 0)),
+            None
+        );
+        assert_eq!(
+            snapshot_dependency.look(id, reached_at(5, 2), reached_at(4, 2)),
+            None
+        );
+        assert_eq!(
+            snapshot_dependency.look(id, reached_at(9, 4), reached_at(5, 1)),
+            None
+        );
         assert!(snapshot_dependency.is_waiting());
-        assert_eq!(snapshot_dependency.look(id, at(9, 4), at(5, 2)), id);
-        assert_eq!(snapshot_dependency.look(id, at(9, 4), at(9, 4)), None);
+        assert_eq!(
+            snapshot_dependency.look(id, reached_at(9, 4), reached_at(5, 2)),
+            id
+        );
+        assert_eq!(
+            snapshot_dependency.look(id, reached_at(9, 4), reached_at(9, 4)),
+            None
+        );
         assert!(!snapshot_dependency.is_waiting());
     }
 
@@ -255,13 +270,13 @@ mod tests {
     #[test]
     fn old_snapshots_go_while_the_service_lags() {
         let mut snapshot_dependency = SnapshotDependency::default();
-        let told = (1..=10).filter_map(|at| {
+        let warnings = (1..=10).filter_map(|lsn| {
             let reached = |events| Reached {
-                record: Lsn(at),
+                record: Lsn(lsn),
                 events,
             };
-            snapshot_dependency.look(Some(SnapshotId(at.into())), reached(at + 2), reached(at))
+            snapshot_dependency.look(Some(SnapshotId(lsn.into())), reached(lsn + 2), reached(lsn))
         });
-        assert_eq!(told.count(), 3);
+        assert_eq!(warnings.count(), 3);
     }
 }

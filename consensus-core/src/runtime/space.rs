@@ -83,7 +83,7 @@ impl SpaceGuard {
         let pinned = log.allocated
             - self
                 .compacted_at
-                .map_or(0, |then| then.allocated)
+                .map_or(0, |previous| previous.allocated)
                 .max(log.deleted);
         pinned > balance.headroom.max(0) as u64 && balance.free >= bytes + log.segment_bytes
     }
@@ -101,7 +101,7 @@ impl SpaceGuard {
         // that other machines host. A checkpoint that does not fit would block the log for good.
         let has_shrunk = self
             .compacted_at
-            .is_none_or(|then| log.deleted > then.deleted);
+            .is_none_or(|previous| log.deleted > previous.deleted);
         let needed = if has_shrunk { state } else { state.max(live) };
         if state == 0 || balance.free < needed + log.segment_bytes {
             return false;
@@ -136,7 +136,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 .map_or(0, |(_, bytes)| bytes as u64)
         };
         let claim = compaction.map(|compaction| {
-            let (temporary, lasting) = match compaction {
+            let (temporary, permanent) = match compaction {
                 Compaction::Snapshot {
                     state_bytes,
                     growth_bytes,
@@ -144,8 +144,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 } => (state_bytes, growth_bytes),
                 Compaction::Checkpoint { state_bytes, .. } => (0, live().max(state_bytes)),
             };
-            let lasting = lasting + disk.backlog() as u64;
-            Claim { temporary, lasting }
+            let permanent = permanent + disk.backlog() as u64;
+            Claim {
+                temporary,
+                lasting: permanent,
+            }
         });
         let balance = reports
             .budget()
@@ -183,9 +186,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_newly_taken =
             !mem::replace(&mut guard.was_taken, balance.is_taken) && balance.is_taken;
         if (is_retry || is_newly_taken)
-            && let Some(keeper) = &self.keeper
+            && let Some(snapshot_store) = &self.keeper
         {
-            keeper.free_space(self.protocol.snapshot());
+            snapshot_store.free_space(self.protocol.snapshot());
         }
         let is_due = match compaction {
             None

@@ -23,7 +23,7 @@ macro_rules! counters {
             $(pub(super) $name: Count,)*
             /// Whether the protocol is quiesced, that is, not [awake](crate::Algorithm::is_awake).
             is_resting: AtomicBool,
-            pub(super) waits: Waits,
+            pub(super) waits: WaitTimes,
         }
 
         /// A snapshot of a node's counters since it started. Subtract an older one with
@@ -137,7 +137,7 @@ counters! {
 /// Since when the node has been waiting. The durations are computed when they are read, because a
 /// node that only waits publishes nothing.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(super) struct WaitTimes {
     /// Set before the node runs.
     pub(super) sources: OnceLock<(Clock, Reports)>,
     /// The oldest forced write in flight, and the LSN of its last record.
@@ -148,7 +148,7 @@ pub(super) struct Waits {
     pub(super) catch_up: Mutex<CatchUp>,
 }
 
-impl Waits {
+impl WaitTimes {
     fn fill_in(&self, mut counts: Counts) -> Counts {
         if let Some((clock, reports)) = self.sources.get() {
             // The node may not have taken the disk's report yet.
@@ -191,10 +191,10 @@ impl WaitingSince {
 pub(super) struct Count(AtomicU64);
 
 impl Count {
-    /// Adds `more`. Only the counter's single writer may call this.
+    /// Adds `amount`. Only the counter's single writer may call this.
     #[inline]
-    pub(super) fn add(&self, more: u64) {
-        self.0.store(self.0.load(Relaxed) + more, Relaxed);
+    pub(super) fn add(&self, amount: u64) {
+        self.0.store(self.0.load(Relaxed) + amount, Relaxed);
     }
 
     /// Sets the counter to `span`, in nanoseconds. Only its single writer may call this.
@@ -213,10 +213,10 @@ impl Count {
         self.0.store(value, Relaxed);
     }
 
-    /// Adds `more` atomically. Any task may call this.
+    /// Adds `amount` atomically. Any task may call this.
     #[inline]
-    pub(super) fn add_shared(&self, more: u64) {
-        self.0.fetch_add(more, Relaxed);
+    pub(super) fn add_shared(&self, amount: u64) {
+        self.0.fetch_add(amount, Relaxed);
     }
 
     #[inline]

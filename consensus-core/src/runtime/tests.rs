@@ -23,10 +23,13 @@ mod restore;
 mod slow_service;
 
 /// Waits in real time, because the paused clock does not advance while a thread works.
-async fn until(what: &str, holds: impl Fn() -> bool) {
+async fn until(description: &str, condition: impl Fn() -> bool) {
     let since = std::time::Instant::now();
-    while !holds() {
-        assert!(since.elapsed() < Duration::from_secs(60), "never: {what}");
+    while !condition() {
+        assert!(
+            since.elapsed() < Duration::from_secs(60),
+            "never: {description}"
+        );
         tokio::task::yield_now().await;
     }
 }
@@ -58,10 +61,10 @@ async fn every_call_of_many_clients_completes(options: Options) {
         clients.spawn(async move {
             for sequence in 1..=50 {
                 let text = body(&format!("{client}/{sequence}"));
-                let answer = handle
+                let response = handle
                     .call(ClientId(client.into()), Sequence(sequence), text.clone())
                     .await;
-                assert_eq!(answer, Answer::Done(text));
+                assert_eq!(response, Answer::Done(text));
             }
         });
     }
@@ -71,8 +74,8 @@ async fn every_call_of_many_clients_completes(options: Options) {
     for node in &nodes {
         until_open(node, 0).await;
     }
-    let answers = nodes.iter().map(|node| node.counts().answers);
-    assert_eq!(answers.sum::<u64>(), 1000);
+    let responses = nodes.iter().map(|node| node.counts().answers);
+    assert_eq!(responses.sum::<u64>(), 1000);
     for node in nodes {
         node.shutdown().await.expect("stops in order");
     }
@@ -147,12 +150,12 @@ async fn a_rejected_caller_waits_for_room_until_the_queue_is_emptied() {
     let first = call(&nodes[0], &text);
     let second = call(&nodes[0], &text).await;
     assert_eq!(second, Answer::Refused(Refusal::Busy));
-    let mut room = Box::pin(nodes[0].handle().room());
-    let waits = core::future::poll_fn(|context| {
-        core::task::Poll::Ready(room.as_mut().poll(context).is_pending())
+    let mut capacity = Box::pin(nodes[0].handle().room());
+    let is_pending = core::future::poll_fn(|context| {
+        core::task::Poll::Ready(capacity.as_mut().poll(context).is_pending())
     });
-    assert!(waits.await, "the node has not run yet");
-    room.await;
+    assert!(is_pending.await, "the node has not run yet");
+    capacity.await;
     let second = call(&nodes[0], &text);
     assert_eq!(first.await, Answer::Done(body(&text)));
     assert_eq!(second.await, Answer::Done(body(&text)));
@@ -255,8 +258,8 @@ async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
         let stopped = tokio::spawn(node.shutdown());
         assert_eq!(open.await, Answer::Unknown);
         stopped.await.expect("no panic").expect("stops in order");
-        let late = handle.call(ClientId(1), Sequence(2), body("late"));
-        assert_eq!(late.await, Answer::Refused(Refusal::ShuttingDown));
+        let late_call = handle.call(ClientId(1), Sequence(2), body("late"));
+        assert_eq!(late_call.await, Answer::Refused(Refusal::ShuttingDown));
     }
 }
 
@@ -268,8 +271,8 @@ async fn a_panic_of_the_service_stops_its_node_and_no_other() {
         assert_eq!(panic.await, Answer::Unknown);
         let error = nodes[0].wait().await.expect_err("must not go on");
         assert!(matches!(error, NodeError::Panicked { .. }), "{error}");
-        let late = call(&nodes[0], "late").await;
-        assert_eq!(late, Answer::Refused(Refusal::ShuttingDown));
+        let late_call = call(&nodes[0], "late").await;
+        assert_eq!(late_call, Answer::Refused(Refusal::ShuttingDown));
         assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
     }
 }
@@ -290,11 +293,11 @@ async fn a_service_that_blocks_does_not_delay_agreement_on_one_thread() {
     reason = "the service must block meanwhile"
 )]
 async fn a_blocked_service_does_not_delay_agreement() {
-    let door = Door::default();
-    let mut nodes = cluster::<Toy>(3, &door, &apart()).expect("starts");
+    let blocker = Door::default();
+    let mut nodes = cluster::<Toy>(3, &blocker, &apart()).expect("starts");
     // Two are left, so that the blocked one is needed for a majority.
     nodes.remove(2).shutdown().await.expect("stops in order");
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked = call(&nodes[0], "block");
     until("it is called", || nodes[0].counts().calls > 0).await;
     assert_eq!(call(&nodes[1], "on").await, Answer::Done(body("on")));
@@ -315,10 +318,10 @@ async fn a_blocked_service_does_not_delay_agreement() {
 )]
 #[tokio::test(start_paused = true)]
 async fn a_service_that_does_not_return_does_not_block_shutdown() {
-    let door = Door::default();
-    let mut nodes = cluster::<Toy>(1, &door, &apart()).expect("starts");
+    let blocker = Door::default();
+    let mut nodes = cluster::<Toy>(1, &blocker, &apart()).expect("starts");
     let node = nodes.remove(0);
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let mut blocked = Box::pin(call(&node, "block"));
     until("it is called", || node.counts().calls > 0).await;
     let stopped = tokio::spawn(node.shutdown());
@@ -326,9 +329,9 @@ async fn a_service_that_does_not_return_does_not_block_shutdown() {
     for _ in 0..60 {
         tokio::time::advance(Duration::from_secs(1)).await;
     }
-    let answered =
+    let poll_once =
         core::future::poll_fn(|context| core::task::Poll::Ready(blocked.as_mut().poll(context)));
-    assert_eq!(answered.await, core::task::Poll::Ready(Answer::Unknown));
+    assert_eq!(poll_once.await, core::task::Poll::Ready(Answer::Unknown));
     let error = stopped.await.expect("no panic").expect_err("it hangs");
     assert!(matches!(error, NodeError::Hangs { .. }), "{error}");
     drop(closed);

@@ -46,9 +46,10 @@ const WARN_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug)]
 struct Path {
     peer: NodeId,
-    /// The minimum of the current window, which started at `began`, and of the previous window.
+    /// The minimum of the current window, which started at `started_at`, and of the previous
+    /// window.
     shortest: [Duration; 2],
-    began: Time,
+    started_at: Time,
 }
 
 impl Path {
@@ -56,16 +57,16 @@ impl Path {
         Self {
             peer,
             shortest: [round_trip; 2],
-            began: now,
+            started_at: now,
         }
     }
 
     fn measure(&mut self, now: Time, round_trip: Duration) {
-        if now.since(self.began) >= 2 * WINDOW {
+        if now.since(self.started_at) >= 2 * WINDOW {
             *self = Self::new(self.peer, now, round_trip);
-        } else if now.since(self.began) >= WINDOW {
+        } else if now.since(self.started_at) >= WINDOW {
             self.shortest = [round_trip, self.shortest[0]];
-            self.began = now;
+            self.started_at = now;
         } else {
             self.shortest[0] = self.shortest[0].min(round_trip);
         }
@@ -171,15 +172,15 @@ impl TimeoutScaler {
     /// slow sync would look like two.
     #[inline]
     pub(super) fn on_synced(&mut self, now: Time, written: Time) {
-        let took = now.since(written.max(self.synced));
-        (self.syncs, self.synced) = ([took, self.syncs[0]], now);
+        let sync_time = now.since(written.max(self.synced));
+        (self.syncs, self.synced) = ([sync_time, self.syncs[0]], now);
     }
 
     /// Records whether the group is awake. Called after each batch.
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
-        if let Some(among) = &mut self.among {
-            among.set_awake(is_awake);
+        if let Some(shared_load) = &mut self.among {
+            shared_load.set_awake(is_awake);
             if !is_awake {
                 self.period_factor = 1.0;
             }
@@ -206,8 +207,8 @@ impl TimeoutScaler {
             (self.too_long, self.warned) = (None, false);
         }
         let timeouts = pace.timeouts();
-        let among = self.among.as_mut();
-        let queue = among.map_or(Duration::ZERO, |among| among.queue(now));
+        let shared_load = self.among.as_mut();
+        let queue = shared_load.map_or(Duration::ZERO, |shared_load| shared_load.queue(now));
         let factor =
             |round_trip: Duration| timeouts.stretch((round_trip + queue).min(ROUND_TRIP_MAX));
         self.factor = factor(self.round_trip);
@@ -226,13 +227,13 @@ impl TimeoutScaler {
         // If no voter is connected, the last known value is the best estimate.
         let slowest = self.slowest()?;
         let (peer, round_trip) = (slowest.peer, slowest.round_trip());
-        let room = timeouts.round_trip_max();
+        let max_round_trip = timeouts.round_trip_max();
         let counts = timeouts.wait_for_disks() && now.since(self.synced) < SYNC_SAMPLE_TTL;
         let writes = match 2 * self.syncs[0].min(self.syncs[1]) {
-            writes if counts && writes > room => writes,
+            writes if counts && writes > max_round_trip => writes,
             _ => Duration::ZERO,
         };
-        let answered_within = round_trip + writes.saturating_sub(room);
+        let answered_within = round_trip + writes.saturating_sub(max_round_trip);
         self.round_trip = answered_within.min(ROUND_TRIP_MAX);
         self.factor = factor(self.round_trip);
         let tolerated = match timeouts.are_stretched() {
@@ -311,123 +312,123 @@ mod tests {
     const ELECTION: Timeouts = Timeouts::fixed("election_timeout", ms(150), ms(50));
     const NEAR: (NodeId, Duration) = (NodeId(2), ms(1));
 
-    fn stretch(timeouts: Timeouts) -> TimeoutScaler {
+    fn new_scaler(timeouts: Timeouts) -> TimeoutScaler {
         let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("three members");
         let pace = ConfiguredTimeouts::new(timeouts, watch::channel(timeouts).1);
         TimeoutScaler::new(Some(pace), initial_members, watch::channel(None).1)
     }
 
-    /// Samples a round trip of `far` to node 3 for `span`, at a node's usual interval. Returns the
+    /// Samples `round_trip` to node 3 for `span`, at a node's usual interval. Returns the
     /// warnings.
     fn pass(
-        stretch: &mut TimeoutScaler,
+        scaler: &mut TimeoutScaler,
         now: &mut Time,
         span: Duration,
-        far: Duration,
+        round_trip: Duration,
     ) -> Vec<TooShort> {
         let end = *now + span;
-        let mut told = Vec::new();
+        let mut notices = Vec::new();
         while *now < end {
-            assert!(stretch.is_due(*now));
-            told.extend(stretch.measure(*now, &[NEAR, (NodeId(3), far)]));
+            assert!(scaler.is_due(*now));
+            notices.extend(scaler.measure(*now, &[NEAR, (NodeId(3), round_trip)]));
             *now = *now + SAMPLE_INTERVAL;
         }
-        told
+        notices
     }
 
     #[test]
     fn the_slowest_voter_counts_from_the_first_measurement_on() {
-        let mut stretch = stretch(ELECTION.stretched_when(true));
-        assert_eq!(stretch.of(ms(150)), ms(150));
-        stretch.measure(Time::ZERO, &[NEAR]);
-        assert_eq!(stretch.of(ms(150)), ms(150));
+        let mut scaler = new_scaler(ELECTION.stretched_when(true));
+        assert_eq!(scaler.of(ms(150)), ms(150));
+        scaler.measure(Time::ZERO, &[NEAR]);
+        assert_eq!(scaler.of(ms(150)), ms(150));
         // Node 9 is not a member, so its round trip does not count.
         let measured = [NEAR, (NodeId(3), ms(600)), (NodeId(9), ms(900))];
-        stretch.measure(Time::ZERO, &measured);
-        assert_eq!(stretch.of(ms(150)), ms(1_800));
+        scaler.measure(Time::ZERO, &measured);
+        assert_eq!(scaler.of(ms(150)), ms(1_800));
         // Node 3 has failed, so the timeouts need not allow for it.
-        stretch.measure(Time::ZERO, &[NEAR]);
-        assert_eq!(stretch.of(ms(150)), ms(150));
+        scaler.measure(Time::ZERO, &[NEAR]);
+        assert_eq!(scaler.of(ms(150)), ms(150));
         // No peer is connected any more.
-        stretch.measure(Time::ZERO, &[(NodeId(3), ms(600))]);
-        stretch.measure(Time::ZERO, &[]);
-        assert_eq!(stretch.of(ms(150)), ms(1_800));
+        scaler.measure(Time::ZERO, &[(NodeId(3), ms(600))]);
+        scaler.measure(Time::ZERO, &[]);
+        assert_eq!(scaler.of(ms(150)), ms(1_800));
     }
 
     #[test]
     fn a_burst_stretches_nothing_and_a_longer_way_does_within_a_second() {
-        let (mut stretch, mut now) = (stretch(ELECTION.stretched_when(true)), Time::ZERO);
-        pass(&mut stretch, &mut now, ms(3_000), ms(2));
-        pass(&mut stretch, &mut now, ms(400), ms(600));
-        assert_eq!(stretch.of(ms(150)), ms(150), "a burst");
-        pass(&mut stretch, &mut now, ms(1_000), ms(2));
-        pass(&mut stretch, &mut now, ms(1_100), ms(600));
-        assert_eq!(stretch.of(ms(150)), ms(1_800), "another way");
-        pass(&mut stretch, &mut now, ms(100), ms(2));
-        assert_eq!(stretch.of(ms(150)), ms(150), "short again");
+        let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
+        pass(&mut scaler, &mut now, ms(3_000), ms(2));
+        pass(&mut scaler, &mut now, ms(400), ms(600));
+        assert_eq!(scaler.of(ms(150)), ms(150), "a burst");
+        pass(&mut scaler, &mut now, ms(1_000), ms(2));
+        pass(&mut scaler, &mut now, ms(1_100), ms(600));
+        assert_eq!(scaler.of(ms(150)), ms(1_800), "another way");
+        pass(&mut scaler, &mut now, ms(100), ms(2));
+        assert_eq!(scaler.of(ms(150)), ms(150), "short again");
     }
 
     /// A quiesced leader sets no timers and samples no round trips. It used to step down at the
     /// next request.
     #[test]
     fn a_way_that_has_become_longer_at_rest_counts_when_the_group_wakes() {
-        let (mut stretch, mut now) = (stretch(ELECTION.stretched_when(true)), Time::ZERO);
-        pass(&mut stretch, &mut now, ms(3_000), ms(10));
+        let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
+        pass(&mut scaler, &mut now, ms(3_000), ms(10));
         now = now + Duration::from_secs(3_600);
-        pass(&mut stretch, &mut now, SAMPLE_INTERVAL, ms(600));
-        assert_eq!(stretch.of(ms(150)), ms(1_800));
+        pass(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(600));
+        assert_eq!(scaler.of(ms(150)), ms(1_800));
     }
 
     #[test]
     fn slow_syncs_count_where_signs_of_life_wait_for_them() {
         let timeouts = ELECTION.stretched_when(true);
         for (timeouts, slow) in [(timeouts, ms(150)), (timeouts.behind_disks(), ms(1_050))] {
-            let (mut stretch, mut now) = (stretch(timeouts), Time::ZERO);
+            let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             // The last case is a disk of ordinary speed.
             for (sync, wait) in [(200, ms(150)), (200, slow), (300, slow), (40, ms(150))] {
                 let written = now;
                 now = now + ms(sync);
-                stretch.on_synced(now, written);
-                stretch.measure(now, &[(NodeId(2), Duration::ZERO)]);
-                assert_eq!(stretch.of(ms(150)), wait, "{timeouts:?} after {sync} ms");
+                scaler.on_synced(now, written);
+                scaler.measure(now, &[(NodeId(2), Duration::ZERO)]);
+                assert_eq!(scaler.of(ms(150)), wait, "{timeouts:?} after {sync} ms");
             }
         }
     }
 
     #[test]
     fn what_waited_behind_one_slow_sync_stretches_nothing() {
-        let mut stretch = stretch(ELECTION.stretched_when(true).behind_disks());
+        let mut scaler = new_scaler(ELECTION.stretched_when(true).behind_disks());
         let at = |span| Time::ZERO + ms(span);
-        stretch.on_synced(at(500), at(0));
-        stretch.on_synced(at(505), at(10));
-        stretch.measure(at(505), &[NEAR]);
-        assert_eq!(stretch.of(ms(150)), ms(150));
+        scaler.on_synced(at(500), at(0));
+        scaler.on_synced(at(505), at(10));
+        scaler.measure(at(505), &[NEAR]);
+        assert_eq!(scaler.of(ms(150)), ms(150));
     }
 
     #[test]
     fn an_idle_node_forgets_that_its_disk_was_slow() {
-        let mut stretch = stretch(ELECTION.stretched_when(true).behind_disks());
-        let (at, near) = (|span| Time::ZERO + ms(span), [(NodeId(2), Duration::ZERO)]);
-        stretch.on_synced(at(200), at(0));
-        stretch.on_synced(at(400), at(200));
-        stretch.measure(at(400), &near);
-        assert_eq!(stretch.of(ms(150)), ms(1_050));
-        stretch.measure(at(400) + SYNC_SAMPLE_TTL, &near);
-        assert_eq!(stretch.of(ms(150)), ms(150));
+        let mut scaler = new_scaler(ELECTION.stretched_when(true).behind_disks());
+        let (at, round_trips) = (|span| Time::ZERO + ms(span), [(NodeId(2), Duration::ZERO)]);
+        scaler.on_synced(at(200), at(0));
+        scaler.on_synced(at(400), at(200));
+        scaler.measure(at(400), &round_trips);
+        assert_eq!(scaler.of(ms(150)), ms(1_050));
+        scaler.measure(at(400) + SYNC_SAMPLE_TTL, &round_trips);
+        assert_eq!(scaler.of(ms(150)), ms(150));
     }
 
     #[test]
     fn a_timeout_that_is_too_short_for_the_disk_is_named_with_it() {
-        let (mut stretch, mut now) = (stretch(ELECTION.behind_disks()), Time::ZERO);
+        let (mut scaler, mut now) = (new_scaler(ELECTION.behind_disks()), Time::ZERO);
         for _ in 0..2 {
             let written = now;
             now = now + ms(200);
-            stretch.on_synced(now, written);
+            scaler.on_synced(now, written);
         }
-        let told = pass(&mut stretch, &mut now, ms(10_000), ms(2));
-        let told: Vec<_> = told.iter().map(ToString::to_string).collect();
+        let notices = pass(&mut scaler, &mut now, ms(10_000), ms(2));
+        let notices: Vec<_> = notices.iter().map(ToString::to_string).collect();
         assert_eq!(
-            told,
+            notices,
             [
                 "election_timeout 150ms is too short for a round trip of 2ms to node 3 and disk writes of 400ms: set it to 1.25s or more"
             ]
@@ -437,56 +438,57 @@ mod tests {
     /// Without this, 10,000 groups that started together took a minute to elect their leaders.
     #[test]
     fn many_groups_that_are_awake_stretch_default_timeouts_and_heartbeats() {
-        let waits = |stretch: &TimeoutScaler| (stretch.of(ms(150)), stretch.of_period(ms(50)));
-        let usual = (ms(150), ms(50));
+        let scaled_timeouts =
+            |scaler: &TimeoutScaler| (scaler.of(ms(150)), scaler.of_period(ms(50)));
+        let unscaled = (ms(150), ms(50));
         for (timeouts, crowded) in [
             (ELECTION.stretched_when(true), (ms(3_000), ms(1_000))),
-            (ELECTION, usual),
+            (ELECTION, unscaled),
         ] {
-            let (mut stretch, mut now) = (stretch(timeouts), Time::ZERO);
+            let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             let all = AwakeGroups::default();
-            stretch.among = Some(all.enter());
+            scaler.among = Some(all.enter());
             let mut others: Vec<_> = (0..5_000).map(|_| all.enter()).collect();
             // This must hold before any peer is connected, or all groups would send their first
             // attempts as soon as one is.
-            stretch.measure(now, &[]);
-            assert_eq!(stretch.of(ms(150)), crowded.0);
+            scaler.measure(now, &[]);
+            assert_eq!(scaler.of(ms(150)), crowded.0);
             now = now + SAMPLE_INTERVAL;
-            let told = pass(&mut stretch, &mut now, ms(5_000), ms(1));
-            assert!(told.is_empty(), "no link is too slow");
-            assert_eq!(waits(&stretch).1, crowded.1);
+            let notices = pass(&mut scaler, &mut now, ms(5_000), ms(1));
+            assert!(notices.is_empty(), "no link is too slow");
+            assert_eq!(scaled_timeouts(&scaler).1, crowded.1);
             // After quiescence, the first heartbeats are sent promptly.
-            stretch.set_awake(false);
-            stretch.set_awake(true);
-            pass(&mut stretch, &mut now, SAMPLE_INTERVAL, ms(1));
-            assert_eq!(waits(&stretch).1, crowded.1.min(ms(100)));
+            scaler.set_awake(false);
+            scaler.set_awake(true);
+            pass(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(1));
+            assert_eq!(scaled_timeouts(&scaler).1, crowded.1.min(ms(100)));
             others.truncate(200);
-            pass(&mut stretch, &mut now, ms(5_000), ms(1));
-            assert_eq!(waits(&stretch), usual);
+            pass(&mut scaler, &mut now, ms(5_000), ms(1));
+            assert_eq!(scaled_timeouts(&scaler), unscaled);
         }
     }
 
     #[test]
     fn a_queue_stretches_no_further_than_a_bound() {
-        let (mut stretch, mut now) = (stretch(ELECTION.stretched_when(true)), Time::ZERO);
-        let told = pass(&mut stretch, &mut now, ms(5_000), ms(30_000));
-        assert_eq!(stretch.of(ms(150)), ms(6_000));
-        assert_eq!(told.len(), 1);
+        let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
+        let notices = pass(&mut scaler, &mut now, ms(5_000), ms(30_000));
+        assert_eq!(scaler.of(ms(150)), ms(6_000));
+        assert_eq!(notices.len(), 1);
     }
 
     #[test]
     fn a_timeout_that_somebody_has_set_is_kept_and_named_once_when_it_is_too_short() {
-        let (mut stretch, mut now) = (stretch(ELECTION), Time::ZERO);
-        let told = pass(&mut stretch, &mut now, ms(10_000), ms(600));
-        assert_eq!(stretch.of(ms(150)), ms(150));
-        let told: Vec<_> = told.iter().map(ToString::to_string).collect();
+        let (mut scaler, mut now) = (new_scaler(ELECTION), Time::ZERO);
+        let notices = pass(&mut scaler, &mut now, ms(10_000), ms(600));
+        assert_eq!(scaler.of(ms(150)), ms(150));
+        let notices: Vec<_> = notices.iter().map(ToString::to_string).collect();
         assert_eq!(
-            told,
+            notices,
             [
                 "election_timeout 150ms is too short for a round trip of 600ms to node 3: set it to 1.8s or more"
             ]
         );
-        let again = pass(&mut stretch, &mut now, ms(10_000), ms(40));
-        assert!(again.is_empty());
+        let later_notices = pass(&mut scaler, &mut now, ms(10_000), ms(40));
+        assert!(later_notices.is_empty());
     }
 }

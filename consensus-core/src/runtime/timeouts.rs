@@ -62,7 +62,7 @@ pub enum Leases {
 pub(super) struct TimeoutUpdater {
     node: NodeId,
     initial_members: Members,
-    wanted: Option<watch::Sender<Timeouts>>,
+    requested: Option<watch::Sender<Timeouts>>,
 }
 
 impl TimeoutUpdater {
@@ -84,7 +84,7 @@ impl TimeoutUpdater {
         let timeout_updater = Self {
             node,
             initial_members,
-            wanted: sender.filter(|_| may_change),
+            requested: sender.filter(|_| may_change),
         };
         (timeout_updater, pace)
     }
@@ -95,20 +95,20 @@ impl TimeoutUpdater {
         leases: Leases,
     ) -> Result<(), TimeoutsError> {
         A::config(options, &self.initial_members, self.node).map_err(TimeoutsError::Config)?;
-        let (Some(sender), Some(wanted)) = (&self.wanted, A::timeouts(options)) else {
+        let (Some(sender), Some(requested)) = (&self.requested, A::timeouts(options)) else {
             return Err(TimeoutsError::Fixed(A::NAME));
         };
         let mut rejected = Ok(());
         sender.send_if_modified(|now| {
-            if wanted.value() < now.value() && leases == Leases::Possible {
+            if requested.value() < now.value() && leases == Leases::Possible {
                 rejected = Err(TimeoutsError::Shorter {
                     option: now.option(),
                     now: now.value(),
-                    wanted: wanted.value(),
+                    wanted: requested.value(),
                 });
                 return false;
             }
-            *now = wanted;
+            *now = requested;
             true
         });
         rejected
@@ -116,7 +116,7 @@ impl TimeoutUpdater {
 
     /// Subscribes to the most recently set timeouts. `None` if they cannot be changed.
     pub(super) fn watch(&self) -> Option<watch::Receiver<Timeouts>> {
-        self.wanted.as_ref().map(watch::Sender::subscribe)
+        self.requested.as_ref().map(watch::Sender::subscribe)
     }
 }
 
@@ -125,47 +125,48 @@ impl TimeoutUpdater {
 pub(super) struct ConfiguredTimeouts {
     /// The timeout with which the protocol was started.
     started: Duration,
-    wanted: watch::Receiver<Timeouts>,
+    requested: watch::Receiver<Timeouts>,
     /// The timeouts in effect.
     timeouts: Timeouts,
     /// When pending shorter timeouts take effect.
-    shortens: Option<Time>,
-    waits: f64,
+    shorten_at: Option<Time>,
+    timeout_factor: f64,
     periods: f64,
 }
 
 impl ConfiguredTimeouts {
-    pub(super) const fn new(started: Timeouts, wanted: watch::Receiver<Timeouts>) -> Self {
+    pub(super) const fn new(started: Timeouts, requested: watch::Receiver<Timeouts>) -> Self {
         Self {
             started: started.value(),
-            wanted,
+            requested,
             timeouts: started,
-            shortens: None,
-            waits: 1.0,
+            shorten_at: None,
+            timeout_factor: 1.0,
             periods: 1.0,
         }
     }
 
     /// Checks for a change. Returns whether different timeouts have taken effect.
     pub(super) fn look(&mut self, now: Time) -> bool {
-        let wanted = *self.wanted.borrow();
-        if wanted == self.timeouts {
-            self.shortens = None;
-            self.periods = self.waits.min(1.0);
+        let requested = *self.requested.borrow();
+        if requested == self.timeouts {
+            self.shorten_at = None;
+            self.periods = self.timeout_factor.min(1.0);
             return false;
         }
-        let pace = self.of(wanted);
-        self.periods = pace.min(self.waits).min(1.0);
-        if pace < self.waits && now < *self.shortens.get_or_insert(now + SHORTENS_AFTER) {
+        let pace = self.ratio_of(requested);
+        self.periods = pace.min(self.timeout_factor).min(1.0);
+        if pace < self.timeout_factor && now < *self.shorten_at.get_or_insert(now + SHORTENS_AFTER)
+        {
             return false;
         }
-        (self.timeouts, self.waits, self.shortens) = (wanted, pace, None);
+        (self.timeouts, self.timeout_factor, self.shorten_at) = (requested, pace, None);
         self.periods = pace.min(1.0);
         true
     }
 
     /// The ratio of `timeouts` to those with which the protocol was started.
-    fn of(&self, timeouts: Timeouts) -> f64 {
+    fn ratio_of(&self, timeouts: Timeouts) -> f64 {
         if self.started.is_zero() || timeouts.value() == self.started {
             return 1.0;
         }
@@ -179,7 +180,7 @@ impl ConfiguredTimeouts {
 
     /// The factor for timeouts.
     pub(super) const fn waits(&self) -> f64 {
-        self.waits
+        self.timeout_factor
     }
 
     /// The factor for periods that other nodes rely on, such as the heartbeat interval. At most 1.
@@ -246,11 +247,11 @@ mod tests {
     #[test]
     fn defaults_come_back_as_they_were() {
         let (operator, mut pace) = running(150);
-        for (to, waits) in [(450, 3.0), (150, 1.0)] {
+        for (to, factor) in [(450, 3.0), (150, 1.0)] {
             operator.send_replace(set(to));
             pace.look(Time::ZERO);
             pace.look(Time::ZERO + SHORTENS_AFTER);
-            assert_eq!(pace.waits(), waits);
+            assert_eq!(pace.waits(), factor);
             assert_eq!(pace.timeouts().value(), ms(to));
         }
     }

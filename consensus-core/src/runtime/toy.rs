@@ -42,13 +42,14 @@ pub(super) struct Toy {
     next: u64,
     stored: u64,
     waiting: BTreeMap<u64, (CallId, Tally)>,
-    own: Unsynced<u64>,
+    own_writes: Unsynced<u64>,
 }
 
 /// An event for which no service is woken. No call has this number.
 pub(super) const CAN_WAIT: CallId = CallId(u64::MAX);
 
-const PATIENCE: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(40);
+const RESEND_TIMEOUT: RangeInclusive<Duration> =
+    Duration::from_millis(20)..=Duration::from_millis(40);
 
 impl Toy {
     fn count(&mut self, node: NodeId, number: u64, effects: &mut Effects<Self>) {
@@ -62,11 +63,11 @@ impl Toy {
         }
     }
 
-    fn ask(&self, number: u64, effects: &mut Effects<Self>) {
+    fn broadcast(&self, number: u64, effects: &mut Effects<Self>) {
         for to in self.members.others(self.node) {
             // These messages promise nothing, so they need not wait for this node's disk.
-            let why = Early::Authority(Lsn::ZERO);
-            effects.send_early(to, Message::Store { number }, why);
+            let reason = Early::Authority(Lsn::ZERO);
+            effects.send_early(to, Message::Store { number }, reason);
         }
     }
 }
@@ -92,7 +93,7 @@ impl Protocol for Toy {
             next: u64::from(node.0) << 48 | u64::from(boot.0) << 32,
             stored: records.len() as u64,
             waiting: BTreeMap::new(),
-            own: Unsynced::new(records.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn)),
+            own_writes: Unsynced::new(records.last().map_or(Lsn::ZERO, |(lsn, _)| *lsn)),
         })
     }
 
@@ -104,9 +105,9 @@ impl Protocol for Toy {
                 self.stored += 1;
                 self.waiting.insert(number, (call, Tally::default()));
                 let lsn = effects.persist(Record::Stored { number });
-                self.own.push(lsn, number);
-                self.ask(number, effects);
-                effects.set_timer(Resend, PATIENCE);
+                self.own_writes.push(lsn, number);
+                self.broadcast(number, effects);
+                effects.set_timer(Resend, RESEND_TIMEOUT);
             }
             Input::Receive { from, message } => match message {
                 Message::Store { number } => {
@@ -117,17 +118,17 @@ impl Protocol for Toy {
                 Message::Stored { number } => self.count(from, number, effects),
             },
             Input::Durable(lsn) => {
-                let own: Vec<_> = self.own.settle(lsn).collect();
-                for number in own {
+                let own_durable: Vec<_> = self.own_writes.settle(lsn).collect();
+                for number in own_durable {
                     self.count(self.node, number, effects);
                 }
             }
             Input::Timer(Resend) => {
                 for number in self.waiting.keys() {
-                    self.ask(*number, effects);
+                    self.broadcast(*number, effects);
                 }
                 if !self.waiting.is_empty() {
-                    effects.set_timer(Resend, PATIENCE);
+                    effects.set_timer(Resend, RESEND_TIMEOUT);
                 }
             }
             Input::Start | Input::Unreachable(_) | Input::Reclaim(_) => {}
@@ -146,7 +147,7 @@ impl Algorithm for Toy {
     const CONTRACT: Contract = Contract::Register;
     type Options = Door;
     type Service = Echo;
-    type Invariants = Anything;
+    type Invariants = NoInvariants;
 
     fn config(_: &Door, members: &Members, node: NodeId) -> Result<Self::Config, String> {
         if !members.contains(node) {
@@ -155,9 +156,9 @@ impl Algorithm for Toy {
         Ok((members.clone(), node))
     }
 
-    fn service(door: &Door, _: &Members, _: NodeId, _: Boot) -> Echo {
+    fn service(blocker: &Door, _: &Members, _: NodeId, _: Boot) -> Echo {
         Echo {
-            door: Arc::clone(door),
+            blocker: Arc::clone(blocker),
             ..Echo::default()
         }
     }
@@ -193,9 +194,9 @@ pub(super) type Door = Arc<Mutex<()>>;
 /// - `later` gets its response after a second.
 #[derive(Default)]
 pub(super) struct Echo {
-    door: Door,
+    blocker: Door,
     open: BTreeMap<CallId, Bytes>,
-    later: Option<(Time, CallId)>,
+    deferred: Option<(Time, CallId)>,
 }
 
 impl Service<Toy> for Echo {
@@ -206,9 +207,9 @@ impl Service<Toy> for Echo {
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<Toy>) {
         match &call.body[..] {
             b"panic" => panic!("the service was asked to panic"),
-            b"later" => self.later = Some((now + Duration::from_secs(1), call.id)),
+            b"later" => self.deferred = Some((now + Duration::from_secs(1), call.id)),
             b"block" => {
-                drop(self.door.lock());
+                drop(self.blocker.lock());
                 out.answer(call.id, Answer::Done(call.body));
             }
             b"" => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
@@ -223,32 +224,32 @@ impl Service<Toy> for Echo {
     fn event(&mut self, _: Time, event: CallId, out: &mut Outbox<Toy>) {
         if let Some(body) = self.open.remove(&event) {
             if body == b"wait"[..] {
-                drop(self.door.lock());
+                drop(self.blocker.lock());
             }
             out.answer(event, Answer::Done(body));
         }
     }
 
     fn next_wake(&self) -> Option<Time> {
-        self.later.map(|(moment, _)| moment)
+        self.deferred.map(|(deadline, _)| deadline)
     }
 
     fn wake(&mut self, _: Time, out: &mut Outbox<Toy>) {
-        if let Some((_, call)) = self.later.take() {
+        if let Some((_, call)) = self.deferred.take() {
             out.answer(call, Answer::Done(Bytes::from_static(b"later")));
         }
     }
 
     fn abandon(&mut self, _: Time, id: CallId, _: &mut Outbox<Toy>) {
         self.open.remove(&id);
-        self.later = self.later.filter(|(_, later)| *later != id);
+        self.deferred = self.deferred.filter(|(_, deferred_id)| *deferred_id != id);
     }
 }
 
 #[derive(Clone)]
-pub(super) struct Anything;
+pub(super) struct NoInvariants;
 
-impl Invariants<Toy> for Anything {
+impl Invariants<Toy> for NoInvariants {
     const PROPERTIES: &'static [&'static str] = &[];
     fn new(_: &(Members, NodeId)) -> Self {
         Self

@@ -39,8 +39,8 @@ impl WorkerPermit {
 impl Drop for WorkerPermit {
     fn drop(&mut self) {
         let mut services = lock(&SERVICES);
-        if let Some(own) = services.iter().position(|id| *id == self.0) {
-            services.swap_remove(own);
+        if let Some(free_worker) = services.iter().position(|id| *id == self.0) {
+            services.swap_remove(free_worker);
         }
     }
 }

@@ -26,20 +26,20 @@ fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            ended => return ended,
+            result => return result,
         }
     }
 }
 
 /// Like [`uninterrupted`], for a call that removes a name. An interrupted call may have succeeded,
 /// in which case the retry finds no file.
-fn once(mut call: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+fn retry_removal(mut call: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     let mut interrupted = false;
     loop {
         match call() {
             Err(error) if error.kind() == ErrorKind::Interrupted => interrupted = true,
             Err(error) if interrupted && error.kind() == ErrorKind::NotFound => return Ok(()),
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -76,17 +76,17 @@ impl Files<'_> {
     }
 
     pub(super) fn rename(self, from: &Path, to: &Path) -> io::Result<()> {
-        once(|| self.0.rename(from, to))
+        retry_removal(|| self.0.rename(from, to))
     }
 
     pub(super) fn remove(self, file: &Path) -> io::Result<()> {
-        once(|| self.0.remove(file))
+        retry_removal(|| self.0.remove(file))
     }
 
     /// Deletes a file, and returns it if its space is still to be freed.
     pub(super) fn unlink(self, file: &Path) -> io::Result<Option<Unlinked>> {
         let mut open = None;
-        once(|| self.0.unlink(file).map(|file| open = file))?;
+        retry_removal(|| self.0.unlink(file).map(|file| open = file))?;
         let Some(unlinked) = open.and_then(Unlinked::new) else {
             return Ok(None);
         };

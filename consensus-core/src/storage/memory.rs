@@ -48,9 +48,9 @@ mod tests {
     };
 
     #[derive(Clone, Default)]
-    struct Told(Arc<Mutex<Vec<(GroupId, Lsn)>>>);
+    struct RecordingCompletion(Arc<Mutex<Vec<(GroupId, Lsn)>>>);
 
-    impl Completion for Told {
+    impl Completion for RecordingCompletion {
         fn durable(&self, group: GroupId, lsn: Lsn) {
             self.0.lock().expect("one thread").push((group, lsn));
         }
@@ -62,14 +62,17 @@ mod tests {
 
     #[test]
     fn records_are_durable_when_append_returns() {
-        let told = Told::default();
-        let mut disk = MemoryDisk::new(told.clone());
+        let observer = RecordingCompletion::default();
+        let mut disk = MemoryDisk::new(observer.clone());
         let mut append = Append::new(GroupId(2), Lsn(5));
         disk.append(append.clone());
         append.push(|out| out.push(1));
         append.push(|_| {});
         disk.append(append);
-        assert_eq!(*told.0.lock().expect("one thread"), [(GroupId(2), Lsn(6))]);
+        assert_eq!(
+            *observer.0.lock().expect("one thread"),
+            [(GroupId(2), Lsn(6))]
+        );
         assert_eq!(disk.backlog(), 0);
     }
 }

@@ -303,26 +303,26 @@ impl Joint {
     /// Whether the nodes for which `agrees` holds are a majority of each set.
     #[inline]
     pub fn is_quorum(&self, mut agrees: impl FnMut(NodeId) -> bool) -> bool {
-        let mut enough = |members: &Members| {
+        let mut has_majority = |members: &Members| {
             members.iter().filter(|node| agrees(*node)).count() >= majority(members.count())
         };
-        enough(&self.incoming) && self.outgoing.as_ref().is_none_or(enough)
+        has_majority(&self.incoming) && self.outgoing.as_ref().is_none_or(has_majority)
     }
 
     /// The highest value that a majority of each set has reached, such as a commit index.
     #[inline]
     pub fn reached(&self, mut value_of: impl FnMut(NodeId) -> u64) -> u64 {
-        let mut of = |members: &Members| {
+        let mut majority_value = |members: &Members| {
             let count = members.count();
             // Groups are small, so sorting an array on the stack is faster than allocating. Most
             // are so small that zeroing the large array would cost more than the sort.
-            let (mut few, mut many);
+            let (mut small_buffer, mut large_buffer);
             let values: &mut [u64] = if count <= 8 {
-                few = [0; 8];
-                &mut few
+                small_buffer = [0; 8];
+                &mut small_buffer
             } else {
-                many = [0; Members::MAX];
-                &mut many
+                large_buffer = [0; Members::MAX];
+                &mut large_buffer
             };
             for (value, node) in values.iter_mut().zip(members.iter()) {
                 *value = value_of(node);
@@ -330,10 +330,10 @@ impl Joint {
             values[..count].sort_unstable();
             values[count - majority(count)]
         };
-        let incoming = of(&self.incoming);
+        let incoming = majority_value(&self.incoming);
         self.outgoing
             .as_ref()
-            .map_or(incoming, |outgoing| incoming.min(of(outgoing)))
+            .map_or(incoming, |outgoing| incoming.min(majority_value(outgoing)))
     }
 }
 
@@ -378,15 +378,17 @@ mod tests {
     #[test]
     fn reached_agrees_with_counting() {
         for values in 0..4u64.pow(4) {
-            let of = |node: NodeId| values / 4u64.pow(u32::from(node.0) - 1) % 4;
+            let value_of = |node: NodeId| values / 4u64.pow(u32::from(node.0) - 1) % 4;
             let three = Members::new([NodeId(1), NodeId(2), NodeId(3)]).expect("distinct");
-            let two = Members::new([NodeId(3), NodeId(4)]).expect("distinct");
+            let pair = Members::new([NodeId(3), NodeId(4)]).expect("distinct");
             for voters in [
                 Joint::simple(three.clone()),
-                Joint::both(three.clone(), two),
+                Joint::both(three.clone(), pair),
             ] {
-                let slow = (0..4).rev().find(|v| voters.is_quorum(|n| of(n) >= *v));
-                assert_eq!(Some(voters.reached(of)), slow);
+                let slow = (0..4)
+                    .rev()
+                    .find(|v| voters.is_quorum(|n| value_of(n) >= *v));
+                assert_eq!(Some(voters.reached(value_of)), slow);
             }
         }
     }

@@ -149,9 +149,12 @@ impl Decoder {
     /// # Errors
     /// If no byte is left.
     #[inline]
-    pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
+    pub fn byte(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         let Some(byte) = self.bytes.first().copied() else {
-            return Err(DecodeError::Truncated { what, missing: 1 });
+            return Err(DecodeError::Truncated {
+                what: field,
+                missing: 1,
+            });
         };
         self.bytes.advance(1);
         Ok(byte)
@@ -162,10 +165,10 @@ impl Decoder {
     /// # Errors
     /// If the number is truncated or exceeds 64 bits.
     #[inline]
-    pub fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+    pub fn varint(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
-            let byte = self.byte(what)?;
+            let byte = self.byte(field)?;
             if shift == 63 && byte > 1 {
                 break;
             }
@@ -174,7 +177,7 @@ impl Decoder {
                 return Ok(value);
             }
         }
-        Err(DecodeError::OutOfRange { what })
+        Err(DecodeError::OutOfRange { what: field })
     }
 
     /// Reads exactly `count` bytes without copying them.
@@ -182,10 +185,10 @@ impl Decoder {
     /// # Errors
     /// If fewer bytes are left.
     #[inline]
-    pub fn slice(&mut self, count: usize, what: &'static str) -> Result<Bytes, DecodeError> {
+    pub fn slice(&mut self, count: usize, field: &'static str) -> Result<Bytes, DecodeError> {
         if count > self.bytes.len() {
             return Err(DecodeError::Truncated {
-                what,
+                what: field,
                 missing: count - self.bytes.len(),
             });
         }
@@ -198,17 +201,21 @@ impl Decoder {
         core::mem::take(&mut self.bytes)
     }
 
-    /// Reads the number of items that follow, each of which takes at least `least` bytes. Rejects a
-    /// count that the remaining input cannot hold, before the caller allocates for it.
+    /// Reads the number of items that follow, each of which takes at least `min_item_bytes` bytes.
+    /// Rejects a count that the remaining input cannot hold, before the caller allocates for it.
     ///
     /// # Errors
     /// If the count is malformed or too large for the remaining input.
     #[inline]
-    pub fn count(&mut self, least: usize, what: &'static str) -> Result<usize, DecodeError> {
-        let count = self.varint(what)?;
-        let most = (self.remaining() / least.max(1)) as u64;
-        if count > most {
-            return Err(DecodeError::OutOfRange { what });
+    pub fn count(
+        &mut self,
+        min_item_bytes: usize,
+        field: &'static str,
+    ) -> Result<usize, DecodeError> {
+        let count = self.varint(field)?;
+        let max_count = (self.remaining() / min_item_bytes.max(1)) as u64;
+        if count > max_count {
+            return Err(DecodeError::OutOfRange { what: field });
         }
         Ok(count as usize)
     }
@@ -217,10 +224,10 @@ impl Decoder {
     ///
     /// # Errors
     /// If bytes remain.
-    pub fn finish(self, what: &'static str) -> Result<(), DecodeError> {
+    pub fn finish(self, field: &'static str) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
-            left => Err(DecodeError::TrailingBytes(left, what)),
+            trailing => Err(DecodeError::TrailingBytes(trailing, field)),
         }
     }
 }

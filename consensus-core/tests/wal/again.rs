@@ -32,8 +32,8 @@ fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
     fill(&mut opened, &reports, 2..=2);
     let (mut torn, mut cases) = (0, 0);
     for state in disk.history() {
-        for kept in 0..1_u64 << state.pending() {
-            let image = state.crash(kept);
+        for survivor_mask in 0..1_u64 << state.pending() {
+            let image = state.crash(survivor_mask);
             let probe = try_open(&image.copy(), &Reports::default()).unwrap();
             if probe.report.torn.is_none() {
                 continue;
@@ -95,21 +95,31 @@ fn lose_power(killed: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) -> Vec<
     let before = killed.state().acknowledged;
     killed.record();
     let opened = open_with(killed, &Reports::default(), options).unwrap();
-    let told = opened.durable(GROUP);
-    assert!(told >= Lsn(before), "lost {before} without a loss of power");
+    let reported_lsn = opened.durable(GROUP);
+    assert!(
+        reported_lsn >= Lsn(before),
+        "lost {before} without a loss of power"
+    );
     let opened_at = killed.state().clone();
     let mut history = killed.history();
     history.pop();
     drop(opened);
     let opening = history.into_iter().map(|state| (state, Lsn(before)));
-    for (state, must) in opening.chain([(opened_at, told)]) {
-        for kept in 0..1_u64 << state.pending() {
-            let image = state.crash(kept);
-            let again = open_with(&image, &Reports::default(), options)
-                .unwrap_or_else(|error| panic!("kept {kept:b}: {error}"));
-            assert!(again.durable(GROUP) >= must, "kept {kept:b}: lost {must}");
-            let found = contents(&again.records);
-            assert!(found.iter().all(|(lsn, found)| *found == bytes(*lsn)));
+    for (state, required_lsn) in opening.chain([(opened_at, reported_lsn)]) {
+        for survivor_mask in 0..1_u64 << state.pending() {
+            let image = state.crash(survivor_mask);
+            let reopened = open_with(&image, &Reports::default(), options)
+                .unwrap_or_else(|error| panic!("kept {survivor_mask:b}: {error}"));
+            assert!(
+                reopened.durable(GROUP) >= required_lsn,
+                "kept {survivor_mask:b}: lost {required_lsn}"
+            );
+            let recovered = contents(&reopened.records);
+            assert!(
+                recovered
+                    .iter()
+                    .all(|(lsn, recovered)| *recovered == bytes(*lsn))
+            );
             cases += 1;
         }
     }
@@ -168,9 +178,9 @@ fn s13_a_wiped_disk_does_not_open() {
 fn st_05_a_damaged_record_is_never_denied() {
     let image = crate::simulated::stopped();
     let last = groups(&image, 1)[2];
-    for at in last..last + 40 {
+    for offset in last..last + 40 {
         let disk = image.copy();
-        disk.damage(&segment(1), |bytes| bytes[at] ^= 0x40);
+        disk.damage(&segment(1), |bytes| bytes[offset] ^= 0x40);
         for _ in 0..2 {
             assert_eq!(damage(&disk).lost, Some((GROUP, Lsn(3))));
         }
@@ -203,26 +213,26 @@ fn large_records_among_small_ones_are_one_group() {
         reports.until_durable(1 + sizes.len() as u64);
         let image = disk.state().crash(0);
         drop(opened);
-        let found = contents(
+        let recovered = contents(
             &open_with(&image, &Reports::default(), options)
                 .unwrap()
                 .records,
         );
-        assert_eq!(found.len(), 7);
-        assert!((2..).zip(records).eq(found.into_iter().skip(1)));
+        assert_eq!(recovered.len(), 7);
+        assert!((2..).zip(records).eq(recovered.into_iter().skip(1)));
 
         let disk = disk.copy();
-        let places = places_on(&disk, dir()).unwrap();
-        for place in places.iter().filter(|place| place.bytes > 0) {
+        let locations = places_on(&disk, dir()).unwrap();
+        for location in locations.iter().filter(|location| location.bytes > 0) {
             let disk = disk.copy();
-            disk.damage(&place.file, |bytes| {
-                bytes[(place.offset + place.bytes / 2) as usize] ^= 1;
+            disk.damage(&location.file, |bytes| {
+                bytes[(location.offset + location.bytes / 2) as usize] ^= 1;
             });
             let Err(OpenError::Damaged(damage)) = open_with(&disk, &Reports::default(), options)
             else {
-                panic!("a flipped bit in record {} is missed", place.lsn);
+                panic!("a flipped bit in record {} is missed", location.lsn);
             };
-            assert_eq!(damage.file, place.file);
+            assert_eq!(damage.file, location.file);
         }
     }
 }
@@ -262,9 +272,9 @@ fn st_07_a_torn_hard_state_falls_back_to_the_older_and_a_corrupt_one_fails_the_s
     let torn = crate::simulated::crashed();
     torn.damage(&segment(1), |bytes| bytes.truncate(newest));
     assert_eq!(recovered(&torn).unwrap(), 2);
-    let rotten = crate::simulated::stopped();
-    rotten.damage(&segment(1), |bytes| bytes[newest] ^= 2);
-    assert_eq!(damage(&rotten).lost, Some((GROUP, Lsn(3))));
+    let corrupted = crate::simulated::stopped();
+    corrupted.damage(&segment(1), |bytes| bytes[newest] ^= 2);
+    assert_eq!(damage(&corrupted).lost, Some((GROUP, Lsn(3))));
 }
 
 /// ST-06: the same record is damaged on every replica. None of them starts, and each names the record: an

@@ -46,8 +46,8 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     let opened = Wal::open_on(Arc::new(disk.clone()), dir(), WHO, options, order.clone());
     let mut wal = opened.unwrap().wal;
     let until = |group, lsn| {
-        let is_there = |told: &Told| told.durable.get(&group) >= Some(&Lsn(lsn));
-        order.0.until("durable", is_there);
+        let is_durable = |observed: &Told| observed.durable.get(&group) >= Some(&Lsn(lsn));
+        order.0.until("durable", is_durable);
     };
     wal.append(batch(BULK, 1, &[b"known"]));
     wal.append(batch(QUIET, 1, &[b"known"]));
@@ -56,17 +56,20 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
 
     disk.stall(true);
     wal.append(batch(BULK, 2, &[b"on its way"]));
-    let long = vec![7; 1 << 20];
+    let large_record = vec![7; 1 << 20];
     for lsn in 3..=14 {
-        wal.append(batch(BULK, lsn, &[&long]));
+        wal.append(batch(BULK, lsn, &[&large_record]));
     }
     wal.append(batch(QUIET, 2, &[b"short"]));
     disk.stall(false);
     until(BULK, 14);
     until(QUIET, 2);
     let order = order.1.lock().unwrap();
-    let place = |of| order.iter().position(|told| *told == of);
-    assert!(place((QUIET, Lsn(2))) < place((BULK, Lsn(14))), "{order:?}");
+    let position_of = |report| order.iter().position(|observed| *observed == report);
+    assert!(
+        position_of((QUIET, Lsn(2))) < position_of((BULK, Lsn(14))),
+        "{order:?}"
+    );
 }
 
 /// Appends the next record whenever one is on disk.
@@ -99,14 +102,14 @@ fn a_busy_log_notices_that_its_disk_has_room_again() {
     let mut wal = busy.1.lock().unwrap();
     wal.insert(opened.wal).append(record(1, &payload(0)));
     drop(wal);
-    let told = busy.0.until("full", |told| !told.full.is_empty());
+    let observed = busy.0.until("full", |observed| !observed.full.is_empty());
     with(&disk, |_| {});
     // These syncs take far longer than the log's retry interval.
-    let last = Lsn(told.durable().0 + 200_000);
-    let told = busy.0.until("done", |told| {
-        told.full.len() == 2 || told.durable() >= last
+    let last = Lsn(observed.durable().0 + 200_000);
+    let observed = busy.0.until("done", |observed| {
+        observed.full.len() == 2 || observed.durable() >= last
     });
     let wal = busy.1.lock().unwrap().take();
     drop(wal);
-    assert_eq!(told.full, [true, false]);
+    assert_eq!(observed.full, [true, false]);
 }

@@ -29,10 +29,11 @@ fn direct(alignment: usize) -> FaultyDisk {
 /// Records whose groups end anywhere in a block. Some are longer than one write, or than a segment.
 fn records() -> Vec<(u64, Vec<u8>)> {
     let short = (0..40).map(|step| step * 509);
-    let long = [33 << 10, 1, (4 << 20) - 600, 9 << 20, 1, 4096 - 72, 1];
-    let bytes = |lsn: u64, length| (0..length).map(move |at: usize| (at % 251) as u8 ^ lsn as u8);
+    let large_lengths = [33 << 10, 1, (4 << 20) - 600, 9 << 20, 1, 4096 - 72, 1];
+    let bytes =
+        |lsn: u64, length| (0..length).map(move |offset: usize| (offset % 251) as u8 ^ lsn as u8);
     (1..)
-        .zip(short.chain(long))
+        .zip(short.chain(large_lengths))
         .map(|(lsn, length)| (lsn, bytes(lsn, length).collect()))
         .collect()
 }
@@ -109,8 +110,8 @@ fn an_error_of_the_device_ends_the_log() {
     });
     drop(state);
     opened.wal.append(record(3, &payload(3)));
-    let told = reports.until("failed", |told| told.failure.is_some());
-    assert_eq!(told.durable(), Lsn(2));
+    let observed = reports.until("failed", |observed| observed.failure.is_some());
+    assert_eq!(observed.durable(), Lsn(2));
     assert_eq!(recovered(&disk.copy()).unwrap(), 2);
 }
 
@@ -145,12 +146,12 @@ fn a_snapshot_is_the_same_file_as_without_direct_writes() {
         let files = [None, Some(BLOCK), Some(2 * BLOCK)].map(|alignment| {
             let disk = FaultyDisk::default();
             disk.state().direct = alignment;
-            let kept = store(&disk).keep(&manifest(1), chunks.iter().cloned());
+            let stored = store(&disk).keep(&manifest(1), chunks.iter().cloned());
             assert!(alignment != Some(BLOCK) || disk.state().direct_writes > 0);
             let crashed = disk.state().crash(0);
             assert!(read(&store(&crashed), 1).unwrap() == chunks);
             let bytes = crashed.bytes(&the_file(&crashed));
-            assert_eq!(kept.unwrap().size, bytes.len() as u64);
+            assert_eq!(stored.unwrap().size, bytes.len() as u64);
             bytes
         });
         assert!(files.iter().all(|file| *file == files[0]));

@@ -33,13 +33,14 @@ fn write(opened: &mut Opened, reports: &Reports, mut wait: impl FnMut(u64, &Told
         if lsn == RELEASED {
             opened.wal.release(GROUP, Lsn(RELEASED));
         }
-        let settled = |told: &Told| told.failure.is_some() || told.durable() >= Lsn(lsn);
-        let told = reports.until("settled or full", |told| {
-            settled(told) || told.full.last() == Some(&true)
+        let settled =
+            |observed: &Told| observed.failure.is_some() || observed.durable() >= Lsn(lsn);
+        let observed = reports.until("settled or full", |observed| {
+            settled(observed) || observed.full.last() == Some(&true)
         });
-        wait(lsn, &told);
-        let told = reports.until("settled", settled);
-        if told.failure.is_some() {
+        wait(lsn, &observed);
+        let observed = reports.until("settled", settled);
+        if observed.failure.is_some() {
             break;
         }
     }
@@ -55,41 +56,44 @@ fn survives(disk: &FaultyDisk, acknowledged: Lsn, case: &str) -> u64 {
     let all = 1_u64
         .checked_shl(pending as u32)
         .map_or(u64::MAX, |n| n - 1);
-    let kept: Vec<u64> = match pending {
+    let survivor_masks: Vec<u64> = match pending {
         0..=6 => (0..=all).collect(),
         _ => (0..pending as u32)
             .flat_map(|bit| [1 << bit, all ^ (1 << bit)])
             .chain([0, all])
             .collect(),
     };
-    for kept in &kept {
-        let image = state.crash(*kept);
+    for survivor_mask in &survivor_masks {
+        let image = state.crash(*survivor_mask);
         let opened = open_with(&image, &Reports::default(), small())
-            .unwrap_or_else(|error| panic!("{case}, kept {kept:b}: {error}"));
+            .unwrap_or_else(|error| panic!("{case}, kept {survivor_mask:b}: {error}"));
         let last = opened.durable(GROUP);
         assert!(
             last >= acknowledged,
-            "{case}, kept {kept:b}: lost after {last}"
+            "{case}, kept {survivor_mask:b}: lost after {last}"
         );
-        let found = contents(&opened.records);
-        let first = found.first().map_or(last.0 + 1, |(lsn, _)| *lsn);
+        let recovered = contents(&opened.records);
+        let first = recovered.first().map_or(last.0 + 1, |(lsn, _)| *lsn);
         assert!(first <= RELEASED, "{case}: starts with {first}");
         let expected: Vec<_> = (first..=last.0).map(|lsn| (lsn, payload(lsn))).collect();
-        assert!(found == expected, "{case}: other records than were written");
+        assert!(
+            recovered == expected,
+            "{case}: other records than were written"
+        );
     }
-    kept.len() as u64
+    survivor_masks.len() as u64
 }
 
 /// Counts the cases by the operation that failed.
 #[derive(Default)]
-struct Met(BTreeMap<Operation, usize>);
+struct Coverage(BTreeMap<Operation, usize>);
 
-impl Met {
+impl Coverage {
     fn note(&mut self, operation: Operation) {
         *self.0.entry(operation).or_default() += 1;
     }
 
-    fn needs(&self, operations: &[Operation]) {
+    fn assert_covers(&self, operations: &[Operation]) {
         for operation in operations {
             assert!(
                 self.0.contains_key(operation),
@@ -116,7 +120,7 @@ const WRITING: [Operation; 8] = [
 /// before.
 #[test]
 fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
-    let (mut met, mut images) = (Met::default(), 0);
+    let (mut coverage, mut images) = (Coverage::default(), 0);
     for nth in 1.. {
         let disk = formatted();
         let failing = Failing {
@@ -126,7 +130,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
         };
         fail(&disk, Some(failing));
         let reports = Reports::default();
-        let (told, rejected) = match open_with(&disk, &reports, small()) {
+        let (observed, rejected) = match open_with(&disk, &reports, small()) {
             Ok(mut opened) => {
                 write(&mut opened, &reports, |_, _| {});
                 // Stopping writes as well.
@@ -141,26 +145,26 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
         let Some(failed) = disk.state().faults.failed else {
             break;
         };
-        met.note(failed);
+        coverage.note(failed);
         let case = format!("call {nth}, {failed:?}");
         // Reading or removing leftovers may fail, and so may reserving space for later.
         let harmless = [Operation::Read, Operation::Remove, Operation::Allocate];
         assert!(
-            rejected || told.failure.is_some() || harmless.contains(&failed),
+            rejected || observed.failure.is_some() || harmless.contains(&failed),
             "{case}: no error was reported"
         );
         fail(&disk, None);
-        images += survives(&disk, told.durable(), &case);
+        images += survives(&disk, observed.durable(), &case);
     }
-    met.needs(&WRITING);
-    println!("{:?} calls failed, {images} crash images", met.0);
-    assert!(met.0.values().sum::<usize>() > 60);
+    coverage.assert_covers(&WRITING);
+    println!("{:?} calls failed, {images} crash images", coverage.0);
+    assert!(coverage.0.values().sum::<usize>() > 60);
 }
 
 /// A signal interrupts the nth call of a node's whole life, from the formatting on, without any effect.
 #[test]
 fn a_signal_at_any_call_is_not_noticed() {
-    let mut met = Met::default();
+    let mut coverage = Coverage::default();
     for nth in 1.. {
         let disk = FaultyDisk::default();
         let failing = Failing {
@@ -172,19 +176,23 @@ fn a_signal_at_any_call_is_not_noticed() {
         format_on(&disk, dir(), WHO, DiskId(0xd1)).unwrap();
         let reports = Reports::default();
         let mut opened = open_with(&disk, &reports, small()).unwrap();
-        let told = write(&mut opened, &reports, |_, _| {});
-        assert_eq!((told.failure, told.full), (None, vec![]), "call {nth}");
+        let observed = write(&mut opened, &reports, |_, _| {});
+        assert_eq!(
+            (observed.failure, observed.full),
+            (None, vec![]),
+            "call {nth}"
+        );
         drop(opened);
         assert_eq!(reports.now().failure, None, "call {nth}");
         drop(open_with(&disk, &Reports::default(), small()).unwrap());
         let Some(failed) = disk.state().faults.failed else {
             break;
         };
-        met.note(failed);
+        coverage.note(failed);
         survives(&disk, Lsn(RECORDS), &format!("call {nth}, {failed:?}"));
     }
-    met.needs(&WRITING);
-    met.needs(&[Operation::List]);
+    coverage.assert_covers(&WRITING);
+    coverage.assert_covers(&[Operation::List]);
 }
 
 /// ST-14, S9: the disk is full from the nth call on, and has space again a little later. Nothing is
@@ -192,7 +200,7 @@ fn a_signal_at_any_call_is_not_noticed() {
 /// full disk is an error, because it is unknown which bytes it wrote.
 #[test]
 fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
-    let (mut met, mut images, mut full_at_start) = (Met::default(), 0, false);
+    let (mut coverage, mut images, mut full_at_start) = (Coverage::default(), 0, false);
     for nth in 1.. {
         let disk = formatted();
         let failing = Failing {
@@ -204,17 +212,17 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         let reports = Reports::default();
         let opened = open_with(&disk, &reports, small());
         let rejected = opened.as_ref().is_err_and(|error| {
-            let named = matches!(error, OpenError::Full { .. } | OpenError::Io { .. });
-            assert!(named, "full from call {nth}: {error}");
+            let is_expected_error = matches!(error, OpenError::Full { .. } | OpenError::Io { .. });
+            assert!(is_expected_error, "full from call {nth}: {error}");
             full_at_start |= matches!(error, OpenError::Full { .. });
             true
         });
         let mut lifted = false;
         if let Ok(mut opened) = opened {
-            write(&mut opened, &reports, |lsn, told| {
-                if told.durable() < Lsn(lsn) && told.failure.is_none() && !lifted {
+            write(&mut opened, &reports, |lsn, observed| {
+                if observed.durable() < Lsn(lsn) && observed.failure.is_none() && !lifted {
                     let case = format!("full from call {nth}");
-                    images += survives(&disk, told.durable(), &case);
+                    images += survives(&disk, observed.durable(), &case);
                     let failed = disk.state().faults.failed;
                     fail(&disk, None);
                     disk.state().faults.failed = failed;
@@ -225,28 +233,31 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         let Some(failed) = disk.state().faults.failed else {
             break;
         };
-        met.note(failed);
-        let told = reports.now();
+        coverage.note(failed);
+        let observed = reports.now();
         let case = format!("full from call {nth}, {failed:?}");
         let fatal = [Operation::Sync, Operation::SyncDir, Operation::SetLen];
         if !rejected && !fatal.contains(&failed) {
             assert_eq!(
-                (told.failure.clone(), told.durable()),
+                (observed.failure.clone(), observed.durable()),
                 (None, Lsn(RECORDS)),
                 "{case}"
             );
         }
         fail(&disk, None);
-        images += survives(&disk, told.durable(), &case);
+        images += survives(&disk, observed.durable(), &case);
     }
-    met.needs(&[
+    coverage.assert_covers(&[
         Operation::Create,
         Operation::Rename,
         Operation::Write,
         Operation::Sync,
         Operation::Allocate,
     ]);
-    println!("{:?} calls found no room, {images} crash images", met.0);
+    println!(
+        "{:?} calls found no room, {images} crash images",
+        coverage.0
+    );
     assert!(full_at_start, "a start without space reports it");
 }
 
@@ -255,7 +266,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
 #[test]
 fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
     let image = crashed();
-    let mut met = Met::default();
+    let mut coverage = Coverage::default();
     for nth in 1.. {
         let disk = image.copy();
         let failing = Failing {
@@ -269,9 +280,9 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
             break;
         };
         if matches!(failed, Operation::Read | Operation::List | Operation::Open) {
-            met.note(failed);
+            coverage.note(failed);
             match opened {
-                Ok(found) => assert_eq!(found, 3, "call {nth}, {failed:?}"),
+                Ok(recovered) => assert_eq!(recovered, 3, "call {nth}, {failed:?}"),
                 Err(OpenError::Io { file, .. }) => assert!(file.starts_with(dir())),
                 Err(other) => panic!("call {nth}, {failed:?}: {other}"),
             }
@@ -279,8 +290,8 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
         fail(&disk, None);
         assert_eq!(recovered(&disk).unwrap(), 3, "call {nth}, {failed:?}");
     }
-    met.needs(&[Operation::Read, Operation::List, Operation::Open]);
-    println!("{:?} failed while opening", met.0);
+    coverage.assert_covers(&[Operation::Read, Operation::List, Operation::Open]);
+    println!("{:?} failed while opening", coverage.0);
 }
 
 /// S11: while one sync is stalled, new records are accepted, counted and not acknowledged; when the

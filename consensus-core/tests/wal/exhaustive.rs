@@ -80,8 +80,8 @@ fn no_crash_lets_the_first_release_open_an_incompatible_log() {
     let history = disk.history();
     let identity = dir().join("identity");
     for state in history.iter().filter(|state| state.acknowledged == 2) {
-        for kept in 0..1u64 << state.pending() {
-            assert_eq!(state.crash(kept).bytes(&identity)[12], 2);
+        for survivor_mask in 0..1u64 << state.pending() {
+            assert_eq!(state.crash(survivor_mask).bytes(&identity)[12], 2);
         }
     }
     let cases = every_crash(&history, 1);
@@ -98,21 +98,24 @@ pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
             pending <= 12,
             "{pending} pending changes are too many to try"
         );
-        for kept in 0..1u64 << pending {
-            let image = state.crash(kept);
-            let case = format!("step {step}, kept {kept:b}");
+        for survivor_mask in 0..1u64 << pending {
+            let image = state.crash(survivor_mask);
+            let case = format!("step {step}, kept {survivor_mask:b}");
             let opened = try_open(&image, &Reports::default())
                 .unwrap_or_else(|error| panic!("{case}: {error}"));
             assert!(
                 opened.durable(GROUP) >= Lsn(state.acknowledged),
                 "{case}: lost"
             );
-            holds(&contents(&opened.records), opened.durable(GROUP).0, &case);
+            assert_records(&contents(&opened.records), opened.durable(GROUP).0, &case);
             drop(opened);
             // Opened again: the first start left a sound log, and its boot number is not used twice.
-            let again = try_open(&image, &Reports::default()).unwrap();
-            assert_eq!(again.report.torn, None, "{case}: reported twice");
-            assert!(again.boot.0 >= 2 && again.boot.0 <= starts + 2, "{case}");
+            let reopened = try_open(&image, &Reports::default()).unwrap();
+            assert_eq!(reopened.report.torn, None, "{case}: reported twice");
+            assert!(
+                reopened.boot.0 >= 2 && reopened.boot.0 <= starts + 2,
+                "{case}"
+            );
             cases += 1;
         }
     }
@@ -120,14 +123,17 @@ pub(crate) fn every_crash(history: &[State], starts: u32) -> u64 {
 }
 
 /// Checks that the records are those up to `last`, without gaps, and that only released ones are missing.
-fn holds(found: &[(u64, Vec<u8>)], last: u64, case: &str) {
-    let first = found.first().map_or(last + 1, |(lsn, _)| *lsn);
+fn assert_records(recovered: &[(u64, Vec<u8>)], last: u64, case: &str) {
+    let first = recovered.first().map_or(last + 1, |(lsn, _)| *lsn);
     assert!(
         first == 1 || first <= RELEASED,
         "{case}: starts with {first}"
     );
     let expected: Vec<_> = (first..=last).map(|lsn| (lsn, payload(lsn))).collect();
-    assert!(found == expected, "{case}: other records than were written");
+    assert!(
+        recovered == expected,
+        "{case}: other records than were written"
+    );
 }
 
 /// Cut at every length (S1): complete groups are kept, the rest is reported and cut once. A cut beyond the
@@ -150,15 +156,18 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
                 }
             });
             cases += 1;
-            let whole = ends(&image).iter().filter(|end| **end <= length).count();
+            let complete_count = group_ends(&image)
+                .iter()
+                .filter(|end| **end <= length)
+                .count();
             if disk.bytes(&file).get(..HEADER) != bytes.get(..HEADER) {
                 let damage = damage(recovered(&disk));
                 assert_eq!((damage.file, damage.offset), (file.clone(), 0));
                 continue;
             }
             let opened = try_open(&disk, &Reports::default()).unwrap();
-            assert_eq!(opened.records.len(), whole, "cut at {length}");
-            let rest = length.min(used(&image)) > starts.get(whole).map_or(length, |s| *s);
+            assert_eq!(opened.records.len(), complete_count, "cut at {length}");
+            let rest = length.min(used(&image)) > starts.get(complete_count).map_or(length, |s| *s);
             assert_eq!(opened.report.torn.is_some(), rest, "cut at {length}");
         }
     }
@@ -188,9 +197,9 @@ fn a_flipped_bit_is_detected_or_harmless() {
     for (image, sealed) in [(stopped(), 3), (crashed(), 2)] {
         for file in [segment(1), dir().join("identity")] {
             let used = if file == segment(1) { used(&image) } else { 72 };
-            for at in 0..used + 64 {
+            for offset in 0..used + 64 {
                 for flip in [0x01, 0x80, 0xff] {
-                    cases += flipped(&image, sealed, &file, at, flip);
+                    cases += flipped(&image, sealed, &file, offset, flip);
                 }
             }
         }
@@ -198,25 +207,28 @@ fn a_flipped_bit_is_detected_or_harmless() {
     println!("{cases} flips");
 }
 
-fn flipped(image: &FaultyDisk, sealed: u64, file: &Path, at: usize, flip: u8) -> u64 {
+fn flipped(image: &FaultyDisk, sealed: u64, file: &Path, offset: usize, flip: u8) -> u64 {
     let disk = image.copy();
-    if at >= disk.bytes(file).len() {
+    if offset >= disk.bytes(file).len() {
         return 0;
     }
-    disk.damage(file, |bytes| bytes[at] ^= flip);
+    disk.damage(file, |bytes| bytes[offset] ^= flip);
     match recovered(&disk) {
         Ok(3) => {}
-        Ok(found) => assert!(found >= sealed, "byte {at} ^ {flip:#x}: {found} records"),
+        Ok(recovered) => assert!(
+            recovered >= sealed,
+            "byte {offset} ^ {flip:#x}: {recovered} records"
+        ),
         Err(error) => {
             let damage = damage(Err(error));
             assert_eq!(damage.file, file);
             assert!(
-                damage.offset <= at as u64,
-                "{damage} but byte {at} was flipped"
+                damage.offset <= offset as u64,
+                "{damage} but byte {offset} was flipped"
             );
             if let Some((_, lsn)) = damage.lost {
                 let starts = groups(image, 1);
-                let group = starts.iter().rposition(|start| *start <= at).unwrap();
+                let group = starts.iter().rposition(|start| *start <= offset).unwrap();
                 assert_eq!(lsn.0, group as u64 + 1, "{damage}");
                 assert_eq!(damage.offset, starts[group] as u64);
             }
@@ -250,7 +262,7 @@ fn st_02_records_after_a_torn_tail_survive_the_next_crash() {
 const HEADER: usize = 88;
 
 /// The end of each group's bytes, without padding.
-fn ends(image: &FaultyDisk) -> Vec<usize> {
+fn group_ends(image: &FaultyDisk) -> Vec<usize> {
     let bytes = image.bytes(&segment(1));
     let length =
         |start: &usize| u32::from_le_bytes(bytes[start + 16..start + 20].try_into().unwrap());
@@ -262,5 +274,5 @@ fn ends(image: &FaultyDisk) -> Vec<usize> {
 }
 
 fn used(image: &FaultyDisk) -> usize {
-    ends(image).last().copied().unwrap()
+    group_ends(image).last().copied().unwrap()
 }

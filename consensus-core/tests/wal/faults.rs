@@ -36,12 +36,12 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
         }
         reports.until_durable(8);
         // There are as many writes as groups, so the fault may not have occurred.
-        let told = reports.until("through with the full disk", |t| t.full.len() != 1);
+        let observed = reports.until("through with the full disk", |t| t.full.len() != 1);
         assert!(
-            told.full.is_empty() || told.full == [true, false],
-            "{told:?}"
+            observed.full.is_empty() || observed.full == [true, false],
+            "{observed:?}"
         );
-        assert_eq!(told.failure, None);
+        assert_eq!(observed.failure, None);
         let crashed = disk.state().crash(0);
         assert_eq!(recovered(&crashed).unwrap(), 8, "write {nth}");
         drop(opened);
@@ -58,15 +58,15 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     put(&mut opened.wal, &reports, 1, &payload(1));
     with(&disk, |faults| faults.full_from = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    let told = reports.until("full", |told| !told.full.is_empty());
-    assert_eq!((told.durable(), told.full), (Lsn(1), vec![true]));
+    let observed = reports.until("full", |observed| !observed.full.is_empty());
+    assert_eq!((observed.durable(), observed.full), (Lsn(1), vec![true]));
     assert_eq!(opened.wal.backlog(), payload(2).len());
     // The partial record was rolled back, and the acknowledged ones remain.
     let image = disk.state().crash(u64::MAX);
     assert_eq!(recovered(&image).unwrap(), 1);
     with(&disk, |_| {});
-    let told = reports.until("with room again", |told| told.full.len() == 2);
-    assert_eq!(told.full, [true, false]);
+    let observed = reports.until("with room again", |observed| observed.full.len() == 2);
+    assert_eq!(observed.full, [true, false]);
     reports.until_durable(2);
     assert_eq!(opened.wal.backlog(), 0);
     drop(opened);
@@ -83,8 +83,8 @@ fn a_full_disk_takes_no_record_that_the_first_release_may_open() {
     with(&disk, |faults| faults.full_from = Some(1));
     opened.wal.forbid_downgrade();
     opened.wal.append(record(2, &payload(2)));
-    let told = reports.until("full", |told| !told.full.is_empty());
-    assert_eq!((told.durable(), version()), (Lsn(1), 1));
+    let observed = reports.until("full", |observed| !observed.full.is_empty());
+    assert_eq!((observed.durable(), version()), (Lsn(1), 1));
     with(&disk, |_| {});
     reports.until_durable(2);
     assert_eq!(version(), 2);
@@ -121,8 +121,8 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     put(&mut opened.wal, &reports, lsn, &payload(0));
     assert!(disk.names().len() < before.len(), "{:?}", disk.names());
     with(&disk, |_| {});
-    let told = reports.until("with room again", |told| told.full.len() == 2);
-    assert_eq!((told.full, told.failure), (vec![true, false], None));
+    let observed = reports.until("with room again", |observed| observed.full.len() == 2);
+    assert_eq!((observed.full, observed.failure), (vec![true, false], None));
 }
 
 /// A replica that restarts on a full disk must not see its unwritten records reported as
@@ -134,7 +134,7 @@ fn records_that_wait_for_space_are_not_reported_as_damage() {
     put(&mut opened.wal, &reports, 1, &payload(1));
     with(&disk, |faults| faults.full_from = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    reports.until("full", |told| !told.full.is_empty());
+    reports.until("full", |observed| !observed.full.is_empty());
     let read = |last| read_unwritten_group(&disk, dir(), GROUP, Lsn(last));
     let error = read(2).expect_err("the second is not there");
     assert!(matches!(error, OpenError::Full { .. }), "{error}");
@@ -175,8 +175,8 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
     // The log now uses the reserve segment, which has space for a short record but not for a long
     // one.
     let writes = disk.state().faults.writes;
-    let long = vec![7; quiet().segment_bytes as usize];
-    opened.wal.append(record(last + 1, &long));
+    let large_record = vec![7; quiet().segment_bytes as usize];
+    opened.wal.append(record(last + 1, &large_record));
     let has_tried = || disk.state().faults.writes >= writes + 3;
     eventually("tried", has_tried);
     opened.wal.append(record(last + 2, &payload(0)));
@@ -196,29 +196,29 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
         with(&disk, |faults| faults.fail_sync = Some(nth));
         for lsn in 1..=6 {
             opened.wal.append(record(lsn, &payload(lsn)));
-            let told = reports.until("told", |told| {
-                told.failure.is_some() || told.durable() >= Lsn(lsn)
+            let observed = reports.until("told", |observed| {
+                observed.failure.is_some() || observed.durable() >= Lsn(lsn)
             });
-            if told.failure.is_some() {
+            if observed.failure.is_some() {
                 break;
             }
         }
-        let told = reports.now();
+        let observed = reports.now();
         let Some(DiskFailure::Broken {
             operation, file, ..
-        }) = &told.failure
+        }) = &observed.failure
         else {
             panic!("sync {nth} was believed");
         };
         assert_eq!(*operation, "fdatasync");
         assert!(file.ends_with("0001.wal"), "{file}");
-        assert_eq!(told.durable(), Lsn(nth as u64 - 1));
+        assert_eq!(observed.durable(), Lsn(nth as u64 - 1));
         // Later records are not written at all.
-        let (first, writes) = (told.durable().0 + 2, disk.state().pending());
+        let (first, writes) = (observed.durable().0 + 2, disk.state().pending());
         opened.wal.append(record(first, &payload(first)));
         drop(opened);
         assert_eq!(disk.state().pending(), writes);
-        assert_eq!(reports.now().durable(), told.durable());
+        assert_eq!(reports.now().durable(), observed.durable());
         assert_eq!(recovered(&disk.state().crash(0)).unwrap(), nth as u64 - 1);
     }
 }
@@ -232,7 +232,7 @@ fn data_that_a_failed_sync_left_in_memory_is_rewritten_before_it_is_trusted() {
     put(&mut opened.wal, &reports, 1, &payload(1));
     with(&disk, |faults| faults.fail_sync = Some(1));
     opened.wal.append(record(2, &payload(2)));
-    reports.until("broken", |told| told.failure.is_some());
+    reports.until("broken", |observed| observed.failure.is_some());
     drop(opened);
     // The process exits, and the operating system keeps running.
     let disk = disk.state().killed();
@@ -264,8 +264,8 @@ fn three_nodes_have_room_on_a_small_volume() {
         for lsn in 1..=12 {
             put(&mut opened.wal, &reports, lsn, &[7; 256 << 10]);
         }
-        let told = reports.now();
-        assert_eq!((told.failure, told.full), (None, vec![]));
+        let observed = reports.now();
+        assert_eq!((observed.failure, observed.full), (None, vec![]));
     }
 }
 
@@ -312,9 +312,9 @@ fn st_17_a_failed_group_acknowledges_none_of_its_waiters() {
     opened.wal.append(first);
     opened.wal.append(other);
     opened.wal.append(record(2, b"two"));
-    let told = reports.until("failed", |told| told.failure.is_some());
+    let observed = reports.until("failed", |observed| observed.failure.is_some());
     drop(opened);
-    assert_eq!(told.durable, [].into());
+    assert_eq!(observed.durable, [].into());
     assert_eq!(reports.now().durable, [].into());
 }
 
@@ -341,8 +341,8 @@ fn a_start_that_fails_can_be_repeated() {
             assert!(matches!(error, OpenError::Io { .. }), "{error}");
             rejected += 1;
         }
-        for kept in [0, u64::MAX] {
-            let after = disk.state().crash(kept);
+        for survivor_mask in [0, u64::MAX] {
+            let after = disk.state().crash(survivor_mask);
             with(&after, |_| {});
             assert_eq!(recovered(&after).unwrap(), 3);
         }
@@ -355,13 +355,17 @@ fn a_start_that_fails_can_be_repeated() {
 fn a_record_may_be_longer_than_a_segment() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
-    let long = vec![7; 3 * quiet().segment_bytes as usize];
+    let large_record = vec![7; 3 * quiet().segment_bytes as usize];
     put(&mut opened.wal, &reports, 1, b"short");
-    put(&mut opened.wal, &reports, 2, &long);
+    put(&mut opened.wal, &reports, 2, &large_record);
     put(&mut opened.wal, &reports, 3, b"short");
     drop(opened);
     let (opened, _) = open(&disk);
-    let expected = [(1, b"short".to_vec()), (2, long), (3, b"short".to_vec())];
+    let expected = [
+        (1, b"short".to_vec()),
+        (2, large_record),
+        (3, b"short".to_vec()),
+    ];
     assert!(contents(&opened.records) == expected);
 }
 
@@ -420,8 +424,8 @@ fn a_release_of_one_group_deletes_nothing_of_another() {
     drop(opened);
     assert!(disk.names().contains(&segment(1)));
     let (opened, _) = open(&disk);
-    let found: Vec<_> = opened.records.iter().map(|r| (r.group, r.lsn)).collect();
-    assert_eq!(found, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
+    let recovered: Vec<_> = opened.records.iter().map(|r| (r.group, r.lsn)).collect();
+    assert_eq!(recovered, [(GROUP, Lsn(7)), (GroupId(9), Lsn(1))]);
 }
 
 /// A group that released all its records continues with the next LSN.
@@ -497,8 +501,8 @@ fn a_log_is_as_long_as_its_files() {
 fn a_reserve_that_a_crash_left_short_gets_its_length() {
     let disk = crashed();
     let reserve = dir().join("reserve");
-    let whole = disk.bytes(&reserve);
+    let original = disk.bytes(&reserve);
     disk.damage(&reserve, |bytes| bytes.truncate(512));
     assert_eq!(recovered(&disk).unwrap(), 3);
-    assert!(disk.bytes(&reserve) == whole);
+    assert!(disk.bytes(&reserve) == original);
 }

@@ -37,7 +37,7 @@ struct Content {
 }
 
 #[derive(Clone, Debug)]
-enum Naming {
+enum DirectoryChange {
     Create(PathBuf, usize),
     Rename(PathBuf, PathBuf, usize),
     Remove(PathBuf),
@@ -113,9 +113,9 @@ pub(crate) struct State {
     contents: Vec<Content>,
     live: BTreeMap<PathBuf, usize>,
     durable: BTreeMap<PathBuf, usize>,
-    naming: Vec<Naming>,
+    directory_changes: Vec<DirectoryChange>,
     locked: BTreeSet<PathBuf>,
-    folders: BTreeSet<PathBuf>,
+    directories: BTreeSet<PathBuf>,
     pub(crate) faults: Faults,
     /// If set, direct writes are supported, and must be aligned to this many bytes.
     pub(crate) direct: Option<usize>,
@@ -136,7 +136,7 @@ impl FaultyDisk {
         self.0.0.lock().expect("no panic under the lock")
     }
 
-    fn of(state: State) -> Self {
+    fn from_state(state: State) -> Self {
         Self(Arc::new((Mutex::new(state), Condvar::new())))
     }
 
@@ -162,7 +162,7 @@ impl FaultyDisk {
             ..State::default()
         };
         copy.settle();
-        Self::of(copy)
+        Self::from_state(copy)
     }
 
     /// Keeps the state before each change from now on.
@@ -221,13 +221,13 @@ impl State {
             content.pending.clear();
         }
         self.durable = self.live.clone();
-        self.naming.clear();
+        self.directory_changes.clear();
     }
 
     /// How many changes a crash may lose, independently of each other.
     pub(crate) fn pending(&self) -> usize {
         let changes: usize = self.contents.iter().map(|c| c.pending.len()).sum();
-        self.naming.len() + changes
+        self.directory_changes.len() + changes
     }
 
     /// The disk after its process was killed and the operating system kept running: all changes are
@@ -237,29 +237,29 @@ impl State {
         image.locked.clear();
         image.faults = Faults::default();
         (image.recording, image.history) = (false, Vec::new());
-        FaultyDisk::of(image)
+        FaultyDisk::from_state(image)
     }
 
-    /// The disk after a crash that keeps the changes whose bit is set in `kept`.
-    pub(crate) fn crash(&self, kept: u64) -> FaultyDisk {
+    /// The disk after a crash that keeps the changes whose bit is set in `survivor_mask`.
+    pub(crate) fn crash(&self, survivor_mask: u64) -> FaultyDisk {
         // If there are more changes than bits, the others are all kept or all lost.
-        let bit = |bit| kept.checked_shr(bit).map(|bits| bits & 1 == 1);
-        let mut bits = (0..).map(|at| bit(at).unwrap_or(kept == u64::MAX));
+        let bit = |bit| survivor_mask.checked_shr(bit).map(|bits| bits & 1 == 1);
+        let mut bits = (0..).map(|bit_index| bit(bit_index).unwrap_or(survivor_mask == u64::MAX));
         let mut keep = move || bits.next().unwrap_or(false);
         let mut image = State {
             live: self.durable.clone(),
             ..State::default()
         };
-        for naming in self.naming.iter().filter(|_| keep()) {
-            match naming {
-                Naming::Create(path, id) => {
+        for change in self.directory_changes.iter().filter(|_| keep()) {
+            match change {
+                DirectoryChange::Create(path, id) => {
                     image.live.insert(path.clone(), *id);
                 }
-                Naming::Rename(from, to, id) => {
+                DirectoryChange::Rename(from, to, id) => {
                     image.live.remove(from);
                     image.live.insert(to.clone(), *id);
                 }
-                Naming::Remove(path) => {
+                DirectoryChange::Remove(path) => {
                     image.live.remove(path);
                 }
             }
@@ -275,7 +275,7 @@ impl State {
             });
         }
         image.settle();
-        FaultyDisk::of(image)
+        FaultyDisk::from_state(image)
     }
 
     /// Begins an operation: counts it, and returns the error if it has to fail. Records the state before an
@@ -293,8 +293,8 @@ impl State {
             return Ok(());
         };
         let needs_room = matches!(operation, Create | Rename | Write | Allocate);
-        let later = failing.lasting && needs_room && faults.operations > failing.from;
-        if faults.operations != failing.from && !later {
+        let still_fails = failing.lasting && needs_room && faults.operations > failing.from;
+        if faults.operations != failing.from && !still_fails {
             return Ok(());
         }
         faults.failed.get_or_insert(operation);
@@ -302,17 +302,20 @@ impl State {
     }
 
     /// Checks that there is space for a file of `end` bytes.
-    fn room(&mut self, file: usize, end: usize) -> io::Result<()> {
+    fn check_space(&mut self, file: usize, end: usize) -> io::Result<()> {
         self.faults.writes += 1;
         let write = self.faults.writes;
         let length = self.contents[file].live.len();
         let others = self.live.values().filter(|id| **id != file);
         let others: usize = others.map(|id| self.contents[*id].live.len()).sum();
-        let wanted = (others + end.max(length)) as u64;
-        let lasting = self.faults.full_from.is_some_and(|from| from <= write)
-            || self.faults.capacity.is_some_and(|most| wanted > most)
+        let required_bytes = (others + end.max(length)) as u64;
+        let is_persistent = self.faults.full_from.is_some_and(|from| from <= write)
+            || self
+                .faults
+                .capacity
+                .is_some_and(|capacity| required_bytes > capacity)
             || (self.faults.full_files && end > length + SMALL);
-        if lasting || self.faults.full_write == Some(write) {
+        if is_persistent || self.faults.full_write == Some(write) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
@@ -333,7 +336,7 @@ fn no_such_file() -> io::Error {
 
 impl FileSystem for FaultyDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.state().folders.insert(dir.to_owned());
+        self.state().directories.insert(dir.to_owned());
         Ok(())
     }
 
@@ -343,7 +346,7 @@ impl FileSystem for FaultyDisk {
         let names = state.live.keys().filter(|file| file.parent() == Some(dir));
         let name = |file: &PathBuf| file.file_name().unwrap().to_string_lossy().into_owned();
         let names: Vec<_> = names.map(name).collect();
-        if names.is_empty() && !state.folders.contains(dir) {
+        if names.is_empty() && !state.directories.contains(dir) {
             return Err(no_such_file());
         }
         Ok(names)
@@ -376,7 +379,9 @@ impl FileSystem for FaultyDisk {
         state.contents.push(Content::default());
         let id = state.contents.len() - 1;
         state.live.insert(file.to_owned(), id);
-        state.naming.push(Naming::Create(file.to_owned(), id));
+        state
+            .directory_changes
+            .push(DirectoryChange::Create(file.to_owned(), id));
         drop(state);
         Ok(Box::new(FaultyFile(self.clone(), id, None)))
     }
@@ -399,8 +404,8 @@ impl FileSystem for FaultyDisk {
         state.begin(Operation::Rename)?;
         let id = state.live.remove(from).ok_or_else(no_such_file)?;
         state.live.insert(to.to_owned(), id);
-        let naming = Naming::Rename(from.to_owned(), to.to_owned(), id);
-        state.naming.push(naming);
+        let change = DirectoryChange::Rename(from.to_owned(), to.to_owned(), id);
+        state.directory_changes.push(change);
         Ok(())
     }
 
@@ -414,7 +419,9 @@ impl FileSystem for FaultyDisk {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         state.live.remove(file);
-        state.naming.push(Naming::Remove(file.to_owned()));
+        state
+            .directory_changes
+            .push(DirectoryChange::Remove(file.to_owned()));
         if state.faults.deletes_before {
             return Err(no_such_file());
         }
@@ -428,7 +435,7 @@ impl FileSystem for FaultyDisk {
         }
         state.begin(Operation::SyncDir)?;
         state.durable = state.live.clone();
-        state.naming.clear();
+        state.directory_changes.clear();
         Ok(())
     }
 
@@ -461,9 +468,9 @@ impl LogFile for FaultyFile {
         let state = self.0.state();
         let live = &state.contents[self.1].live;
         let from = live.get(offset as usize..).unwrap_or_default();
-        let taken = from.len().min(bytes.len());
-        bytes[..taken].copy_from_slice(&from[..taken]);
-        Ok(taken)
+        let count = from.len().min(bytes.len());
+        bytes[..count].copy_from_slice(&from[..count]);
+        Ok(count)
     }
 
     fn length(&self) -> io::Result<u64> {
@@ -480,40 +487,40 @@ impl LogFile for FaultyFile {
             state.direct_writes += 1;
         }
         state.begin(Operation::Write)?;
-        state.room(self.1, offset as usize + bytes.len())?;
-        let mut taken = bytes.len().min(state.faults.short.unwrap_or(usize::MAX));
+        state.check_space(self.1, offset as usize + bytes.len())?;
+        let mut count = bytes.len().min(state.faults.short.unwrap_or(usize::MAX));
         if state.faults.full_write == Some(state.faults.writes + 1) {
-            taken = taken.min(bytes.len() / 2 + 1);
+            count = count.min(bytes.len() / 2 + 1);
         }
         let content = &mut state.contents[self.1];
-        let mut at = offset as usize;
-        let end = at + taken;
-        while at < end {
-            let next = ((at / SECTOR + 1) * SECTOR).min(end);
-            let part = &bytes[at - offset as usize..next - offset as usize];
-            let same = |content: &[u8]| content.get(at..next) == Some(part);
+        let mut start = offset as usize;
+        let end = start + count;
+        while start < end {
+            let next = ((start / SECTOR + 1) * SECTOR).min(end);
+            let part = &bytes[start - offset as usize..next - offset as usize];
+            let same = |content: &[u8]| content.get(start..next) == Some(part);
             // A write that changes nothing cannot be lost.
             if !same(&content.live) || !same(&content.synced) {
-                content.pending.push(Change::Write(at, part.to_vec()));
+                content.pending.push(Change::Write(start, part.to_vec()));
             }
-            overwrite(&mut content.live, at, part);
-            at = next;
+            overwrite(&mut content.live, start, part);
+            start = next;
         }
-        Ok(taken)
+        Ok(count)
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.0.stalled();
         state.faults.syncs += 1;
         let failed = state.faults.fail_sync == Some(state.faults.syncs);
-        let begun = state.begin(Operation::Sync);
-        if matches!(&begun, Err(error) if error.kind() == io::ErrorKind::Interrupted) {
-            return begun;
+        let result = state.begin(Operation::Sync);
+        if matches!(&result, Err(error) if error.kind() == io::ErrorKind::Interrupted) {
+            return result;
         }
         let content = &mut state.contents[self.1];
         // After a failed sync the pages are marked clean, and no later sync writes them either.
         let pending = core::mem::take(&mut content.pending);
-        begun?;
+        result?;
         if failed {
             return Err(io::Error::other("injected"));
         }
@@ -530,7 +537,7 @@ impl LogFile for FaultyFile {
             return Ok(());
         }
         state.begin(Operation::Allocate)?;
-        state.room(self.1, length as usize)?;
+        state.check_space(self.1, length as usize)?;
         let content = &mut state.contents[self.1];
         content.live.resize(length as usize, 0);
         content.pending.push(Change::Length(length as usize));

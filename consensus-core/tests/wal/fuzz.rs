@@ -18,18 +18,18 @@ use std::path::Path;
 fn edit(disk: &FaultyDisk, file: &Path, edits: &[u8]) {
     disk.damage(file, |bytes| {
         for edit in edits.chunks_exact(3) {
-            let at = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % 4096;
+            let offset = usize::from(u16::from_le_bytes([edit[0], edit[1]])) % 4096;
             match edit[2] {
-                0 => bytes.truncate(at),
+                0 => bytes.truncate(offset),
                 1 => {
-                    let (from, to) = (at / 64 * 512, at % 64 * 512);
+                    let (from, to) = (offset / 64 * 512, offset % 64 * 512);
                     if from.max(to) + 512 <= bytes.len() {
                         bytes.copy_within(from..from + 512, to);
                     }
                 }
-                how => {
-                    if let Some(byte) = bytes.get_mut(at) {
-                        *byte ^= how;
+                mask => {
+                    if let Some(byte) = bytes.get_mut(offset) {
+                        *byte ^= mask;
                     }
                 }
             }
@@ -47,11 +47,11 @@ fn replay(name: &str, check: &dyn Fn(&[u8])) {
 fn any_edits_of_a_log_are_detected_or_harmless() {
     let images = [crashed(), stopped(), segments(small(), 6)];
     let check = |input: &[u8]| {
-        let Some((which, edits)) = input.split_first() else {
+        let Some((selector, edits)) = input.split_first() else {
             return;
         };
-        let disk = images[usize::from(*which) % 3].copy();
-        let file = match which % 5 {
+        let disk = images[usize::from(*selector) % 3].copy();
+        let file = match selector % 5 {
             0 => dir().join("identity"),
             number => segment(u64::from(number)),
         };
@@ -60,16 +60,16 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
         }
         let inspected = inspect_on(&disk, dir());
         let placed = places_on(&disk, dir());
-        let sound = inspected.is_ok_and(|found| found.problem.is_none());
-        assert_eq!(placed.is_ok(), sound);
+        let is_intact = inspected.is_ok_and(|inspection| inspection.problem.is_none());
+        assert_eq!(placed.is_ok(), is_intact);
         let Ok(opened) = try_open(&disk, &Reports::default()) else {
             assert!(
-                !sound,
+                !is_intact,
                 "an inspection says sound, and the log does not open"
             );
             return;
         };
-        assert!(sound, "an inspection finds damage, and the log opens");
+        assert!(is_intact, "an inspection finds damage, and the log opens");
         for (lsn, bytes) in contents(&opened.records) {
             assert!(bytes == payload(lsn), "record {lsn} was made up");
         }

@@ -24,9 +24,9 @@ fn rejected(disk: &FaultyDisk) -> OpenError {
     let after = (disk.names(), disk.bytes(&segment(1)));
     let lock = dir().join("lock");
     let names = |names: &[PathBuf]| names.iter().filter(|n| **n != lock).cloned().collect();
-    let (names, again): (Vec<_>, Vec<_>) = (names(&before.0), names(&after.0));
+    let (names, names_after): (Vec<_>, Vec<_>) = (names(&before.0), names(&after.0));
     assert!(
-        names == again && before.1 == after.1,
+        names == names_after && before.1 == after.1,
         "a rejected log was changed"
     );
     error
@@ -79,10 +79,10 @@ fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
         };
         assert_eq!((&damage.file, damage.offset), (&file, 512 * 3));
         assert_eq!(damage.lost, Some((GROUP, Lsn(3))));
-        let said = damage.to_string();
+        let message = damage.to_string();
         assert!(
-            said.contains("damaged at byte 1536") && said.contains("record 3"),
-            "{said}"
+            message.contains("damaged at byte 1536") && message.contains("record 3"),
+            "{message}"
         );
     }
     assert_eq!(std::fs::read(&file).unwrap(), bytes);
@@ -96,22 +96,22 @@ fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
 #[test]
 fn an_inspection_shows_the_segments_that_can_be_read() {
     let disk = segments(small(), 7);
-    let whole = inspect_on(&disk, dir()).unwrap();
-    assert!(whole.problem.is_none() && whole.segments.len() > 3);
+    let intact = inspect_on(&disk, dir()).unwrap();
+    assert!(intact.problem.is_none() && intact.segments.len() > 3);
     disk.state().faults.unreadable = Some(segment(2));
-    let found = inspect_on(&disk, dir()).unwrap();
+    let inspection = inspect_on(&disk, dir()).unwrap();
     let files = |segments: &[SegmentReport]| -> Vec<_> {
         let files = segments.iter().map(|segment| segment.file.clone());
         files.filter(|file| *file != segment(2)).collect()
     };
-    assert_eq!(files(&found.segments), files(&whole.segments));
-    match found.problem {
+    assert_eq!(files(&inspection.segments), files(&intact.segments));
+    match inspection.problem {
         Some(OpenError::Io { file, .. }) => assert_eq!(file, segment(2)),
         other => panic!("{other:?}"),
     }
-    let left = read_damaged_group(&disk, dir(), GROUP).unwrap();
-    let last = whole.segments[0].records[&GROUP].last;
-    assert_eq!(left.last().map(|record| record.lsn), Some(last));
+    let readable = read_damaged_group(&disk, dir(), GROUP).unwrap();
+    let last = intact.segments[0].records[&GROUP].last;
+    assert_eq!(readable.last().map(|record| record.lsn), Some(last));
 }
 
 /// ST-03 in every group but the last, of every segment.
@@ -129,16 +129,16 @@ fn corruption_in_any_segment_names_the_first_lost_record() {
             if lsn > 7 {
                 break;
             }
-            for at in [start + 20, start + 60] {
+            for offset in [start + 20, start + 60] {
                 let disk = image.copy();
-                disk.damage(&segment(number), |bytes| bytes[at] ^= 0x10);
+                disk.damage(&segment(number), |bytes| bytes[offset] ^= 0x10);
                 let damage = damage(&disk);
                 assert_eq!(damage.file, segment(number));
                 assert_eq!(damage.offset, start as u64);
                 assert_eq!(damage.lost, Some((GROUP, Lsn(lsn))));
-                let left = read_damaged_group(&disk, dir(), GROUP).unwrap();
-                let left: Vec<_> = left.iter().map(|record| record.lsn.0).collect();
-                assert_eq!(left, (1..lsn).collect::<Vec<_>>());
+                let readable = read_damaged_group(&disk, dir(), GROUP).unwrap();
+                let readable: Vec<_> = readable.iter().map(|record| record.lsn.0).collect();
+                assert_eq!(readable, (1..lsn).collect::<Vec<_>>());
             }
         }
     }
@@ -202,15 +202,15 @@ fn st_10_an_older_copy_of_the_identity_is_rejected() {
 #[test]
 fn st_10_a_segment_of_another_branch_of_history_is_rejected() {
     let image = crashed();
-    let (ours, theirs) = (image.copy(), image.copy());
-    for (disk, byte) in [(&ours, 1), (&theirs, 2)] {
+    let (original, diverged) = (image.copy(), image.copy());
+    for (disk, byte) in [(&original, 1), (&diverged, 2)] {
         let (mut opened, reports) = open(disk);
         put(&mut opened.wal, &reports, 4, &[byte; 100]);
         drop(opened);
         drop(open(disk));
     }
-    ours.put(&segment(2), theirs.bytes(&segment(2)));
-    let error = rejected(&ours);
+    original.put(&segment(2), diverged.bytes(&segment(2)));
+    let error = rejected(&original);
     assert!(
         matches!(&error, OpenError::OlderCopy { file, .. } if *file == segment(2)),
         "{error}"
@@ -239,23 +239,23 @@ fn st_11_a_file_of_another_node_is_rejected() {
         ),
         ("disk", WHO, DiskId(0xd2)),
     ];
-    for (what, who, id) in others {
+    for (field, identity, id) in others {
         let other = FaultyDisk::default();
-        format_on(&other, dir(), who, id).unwrap();
+        format_on(&other, dir(), identity, id).unwrap();
         let reports = Reports::default();
         let files = Arc::new(other.clone());
-        let mut opened = Wal::open_on(files, dir(), who, quiet(), reports.clone()).unwrap();
+        let mut opened = Wal::open_on(files, dir(), identity, quiet(), reports.clone()).unwrap();
         fill(&mut opened, &reports, 1..=3);
         drop(opened);
         let disk = stopped();
         disk.put(&segment(1), other.bytes(&segment(1)));
         let OpenError::Foreign {
-            what: found, file, ..
+            what: actual, file, ..
         } = rejected(&disk)
         else {
             panic!("not foreign");
         };
-        assert_eq!((found, file), (what, segment(1)));
+        assert_eq!((actual, file), (field, segment(1)));
     }
     let disk = segments(small(), 6);
     disk.put(&segment(2), disk.bytes(&segment(3)));
@@ -328,13 +328,16 @@ fn a_missing_file_is_named() {
 #[test]
 fn every_record_is_found_at_its_offset() {
     for (image, sealed) in [(crashed(), 2), (stopped(), 3), (segments(small(), 3), 3)] {
-        let found = places_on(&image, dir()).unwrap();
-        assert_eq!(found.len(), 3);
-        for (place, lsn) in found.iter().zip(1..) {
-            let (start, end) = (place.offset as usize, (place.offset + place.bytes) as usize);
-            assert_eq!(image.bytes(&place.file)[start..end], payload(lsn));
-            assert_eq!((place.group, place.lsn), (GROUP, Lsn(lsn)));
-            assert_eq!(place.sealed, lsn <= sealed);
+        let locations = places_on(&image, dir()).unwrap();
+        assert_eq!(locations.len(), 3);
+        for (location, lsn) in locations.iter().zip(1..) {
+            let (start, end) = (
+                location.offset as usize,
+                (location.offset + location.bytes) as usize,
+            );
+            assert_eq!(image.bytes(&location.file)[start..end], payload(lsn));
+            assert_eq!((location.group, location.lsn), (GROUP, Lsn(lsn)));
+            assert_eq!(location.sealed, lsn <= sealed);
         }
     }
 }
@@ -347,9 +350,12 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert_eq!(disk.names(), before);
     assert!(inspection.problem.is_none() && inspection.torn.is_none());
-    let found = &inspection.segments[0];
-    assert_eq!((found.groups, found.seals, found.sealed), (3, 0, false));
-    assert_eq!(found.records[&GROUP].last, Lsn(3));
+    let summary = &inspection.segments[0];
+    assert_eq!(
+        (summary.groups, summary.seals, summary.sealed),
+        (3, 0, false)
+    );
+    assert_eq!(summary.records[&GROUP].last, Lsn(3));
 
     disk.damage(&segment(1), |bytes| {
         let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
@@ -357,10 +363,10 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     });
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert!(inspection.problem.is_none() && inspection.torn.is_some());
-    let said = inspection.to_string();
+    let message = inspection.to_string();
     assert!(
-        said.contains("records 1..=2") && said.ends_with("verdict  sound"),
-        "{said}"
+        message.contains("records 1..=2") && message.ends_with("verdict  sound"),
+        "{message}"
     );
 
     let (mut opened, reports) = open(&disk);

@@ -27,8 +27,8 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
     }
     opened.wal.release(GROUP, Lsn(last));
     fill(&mut opened, &reports, last + 1..=last + 2);
-    let told = reports.now();
-    assert_eq!((told.failure, told.undeleted.len()), (None, 1));
+    let observed = reports.now();
+    assert_eq!((observed.failure, observed.undeleted.len()), (None, 1));
     // A file that cannot be deleted does not prevent a start either.
     let killed = disk.state().killed();
     killed.state().faults.keeps_files = true;

@@ -54,11 +54,11 @@ fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
     wal::format(directory.path(), WHO).unwrap();
     let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();
     fill(&mut opened, &reports, 1..=3);
-    let place = &wal::places(directory.path()).unwrap()[1];
-    let file = OpenOptions::new().write(true).open(&place.file).unwrap();
-    file.write_all_at(&[0], place.offset).unwrap();
+    let location = &wal::places(directory.path()).unwrap()[1];
+    let file = OpenOptions::new().write(true).open(&location.file).unwrap();
+    file.write_all_at(&[0], location.offset).unwrap();
     let read = opened.wal.reader().unwrap().read(GROUP, Lsn(2));
     let error = read.unwrap_err().to_string();
-    let is_named = error.contains(&*place.file.to_string_lossy());
+    let is_named = error.contains(&*location.file.to_string_lossy());
     assert!(is_named && error.contains("checksum"), "{error}");
 }

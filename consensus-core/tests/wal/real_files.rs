@@ -44,10 +44,10 @@ fn an_acknowledged_record_is_there_after_a_restart() {
     )
     .unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(2), disk));
-    let (ours, others) = opened.records.split_at(4);
+    let (own_records, others) = opened.records.split_at(4);
     let expected: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
     assert_eq!(
-        contents(ours),
+        contents(own_records),
         (1..).zip(expected.map(<[u8]>::to_vec)).collect::<Vec<_>>()
     );
     assert_eq!(contents(others), [(1, b"other".to_vec())]);
@@ -91,8 +91,8 @@ fn directories_and_files_are_readable_only_by_their_owner() {
     let mut opened = Wal::open(&data, WHO, Options::default(), reports.clone()).unwrap();
     put(&mut opened.wal, &reports, 1, b"a password");
     let snapshots = SnapshotStore::open(Arc::new(RealFileSystem), &data.join("s"), WHO.cluster);
-    let kept = snapshots.unwrap().keep(&manifest(1), chunks(1).into_iter());
-    kept.unwrap();
+    let stored = snapshots.unwrap().keep(&manifest(1), chunks(1).into_iter());
+    stored.unwrap();
     drop(opened);
     assert_eq!(mode(directory.path()), 0o755);
     let (mut dirs, mut files) = (vec![directory.path().join("node")], 0);
@@ -115,10 +115,10 @@ fn directories_and_files_are_readable_only_by_their_owner() {
 fn a_non_empty_directory_is_not_formatted() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), WHO).unwrap();
-    let again = format(directory.path(), WHO);
+    let reformatted = format(directory.path(), WHO);
     assert!(
-        matches!(again, Err(FormatError::NotEmpty { .. })),
-        "{again:?}"
+        matches!(reformatted, Err(FormatError::NotEmpty { .. })),
+        "{reformatted:?}"
     );
 }
 
@@ -179,14 +179,14 @@ fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
     };
     start();
     let reserve = directory.path().join("reserve");
-    let found = || std::fs::metadata(&reserve).unwrap();
-    let has_room = |found: &Metadata| found.blocks() * 512 >= found.len();
-    let before = found();
+    let metadata = || std::fs::metadata(&reserve).unwrap();
+    let has_room = |metadata: &Metadata| metadata.blocks() * 512 >= metadata.len();
+    let before = metadata();
     std::fs::remove_file(&reserve).unwrap();
     let copy = File::create(&reserve).unwrap();
     copy.set_len(before.len()).unwrap();
     start();
-    let after = found();
+    let after = metadata();
     assert_eq!(after.len(), before.len());
     // Some file systems do not preallocate.
     assert_eq!(has_room(&after), has_room(&before));
@@ -272,8 +272,8 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     let first = Backup::verify(&file(1)).unwrap();
     let read = || first.chunks().unwrap().collect::<Result<Vec<_>, _>>();
     assert_eq!(read().unwrap(), chunks(1));
-    for later in [2, 3] {
-        std::fs::rename(file(later), first.file()).unwrap();
+    for later_number in [2, 3] {
+        std::fs::rename(file(later_number), first.file()).unwrap();
         let error = read().expect_err("it is another state");
         assert!(error.to_string().contains("changed"), "{error}");
     }
@@ -283,16 +283,16 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
 #[test]
 fn the_founding_file_has_room_for_every_node() {
     let directory = TempDir::new().unwrap();
-    let mut founding = Founding::default();
+    let mut bootstrap = Founding::default();
     let nodes = (1..=u16::MAX).map(NodeId);
-    founding.disks = nodes
+    bootstrap.disks = nodes
         .clone()
         .map(|node| (node, DiskId(u128::MAX)))
         .collect();
-    founding.founders = Founders::Nodes(nodes.collect());
-    founding.write(&RealFileSystem, directory.path()).unwrap();
+    bootstrap.founders = Founders::Nodes(nodes.collect());
+    bootstrap.write(&RealFileSystem, directory.path()).unwrap();
     let read = Founding::read(&RealFileSystem, directory.path());
-    assert!(read.unwrap() == Some(founding));
+    assert!(read.unwrap() == Some(bootstrap));
 }
 
 /// Writes and syncs of an unlinked file succeed, so only an explicit check can notice.
@@ -309,14 +309,14 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
         rename(data);
         std::fs::rename(copy, data).unwrap();
     };
-    let accidents: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
+    let mistakes: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
     let directory = TempDir::new().unwrap();
     let options = Options {
         segment_bytes: 64 << 10,
         ..Options::default()
     };
     let mut logs = Vec::new();
-    for (number, accident) in accidents.into_iter().enumerate() {
+    for (number, mistake) in mistakes.into_iter().enumerate() {
         for needs_new_segment in [false, true] {
             let data = directory
                 .path()
@@ -325,7 +325,7 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
             let reports = Reports::default();
             let mut opened = Wal::open(&data, WHO, options, reports.clone()).unwrap();
             put(&mut opened.wal, &reports, 1, b"before");
-            accident(&data);
+            mistake(&data);
             if needs_new_segment {
                 opened.wal.append(record(2, &[7; 100 << 10]));
             }
@@ -333,9 +333,9 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
         }
     }
     for (data, reports, _opened) in logs {
-        let told = reports.until("the log fails", |told| told.failure.is_some());
+        let observed = reports.until("the log fails", |observed| observed.failure.is_some());
         let dir = data.display().to_string();
-        assert_eq!(told.failure, Some(DiskFailure::Displaced { dir }));
-        assert_eq!(told.durable(), Lsn(1));
+        assert_eq!(observed.failure, Some(DiskFailure::Displaced { dir }));
+        assert_eq!(observed.durable(), Lsn(1));
     }
 }

@@ -76,8 +76,11 @@ impl Registers {
 #[test]
 fn a_log_whose_records_are_all_alive_is_not_rewritten_again_and_again() {
     let mut registers = Registers::new(&formatted());
-    let asked = (0..20).take_while(|_| registers.reclaim()).count();
-    assert!((1..20).contains(&asked), "asked {asked} times");
+    let reclaim_count = (0..20).take_while(|_| registers.reclaim()).count();
+    assert!(
+        (1..20).contains(&reclaim_count),
+        "asked {reclaim_count} times"
+    );
     let mut written = 0;
     while !registers.reclaim() {
         registers.write(0);
@@ -96,11 +99,11 @@ fn a_late_release_leaves_no_long_log() {
         registers.write(0);
     }
     assert!(registers.reclaim());
-    let mut asked = 0;
+    let mut reclaim_count = 0;
     while registers.reclaim() {
-        asked += 1;
+        reclaim_count += 1;
     }
-    assert!(asked > 0, "a hundred dead records stay");
+    assert!(reclaim_count > 0, "a hundred dead records stay");
 }
 
 /// On a full disk, any freed space helps.
@@ -126,22 +129,22 @@ fn no_crash_loses_records_that_are_rewritten_or_brings_the_old_ones_back() {
     fill(&mut opened, &reports, 1..=3);
     disk.record();
     let records = [1, 2, 3].map(payload);
-    let again = batch(GROUP, 4, &records.each_ref().map(|bytes| &bytes[..]));
-    assert!(opened.wal.write_anew(again));
+    let rewritten = batch(GROUP, 4, &records.each_ref().map(|bytes| &bytes[..]));
+    assert!(opened.wal.write_anew(rewritten));
     reports.until_durable(6);
     drop(opened);
     let (mut old, mut new) = (0, 0);
     for state in disk.history() {
         let pending = state.pending();
         assert!(pending <= 12, "{pending} pending changes are too many");
-        for kept in 0..1_u64 << pending {
-            let opened = try_open(&state.crash(kept), &Reports::default()).unwrap();
-            let (numbers, found): (Vec<_>, Vec<_>) = opened
+        for survivor_mask in 0..1_u64 << pending {
+            let opened = try_open(&state.crash(survivor_mask), &Reports::default()).unwrap();
+            let (numbers, recovered): (Vec<_>, Vec<_>) = opened
                 .records
                 .iter()
                 .map(|record| (record.lsn.0, record.bytes.to_vec()))
                 .unzip();
-            assert_eq!(found, records);
+            assert_eq!(recovered, records);
             match &numbers[..] {
                 [1, 2, 3] if state.acknowledged == 3 => old += 1,
                 [4, 5, 6] => new += 1,
@@ -159,7 +162,7 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     opened.wal.append(batch(SILENT, 1, &[b"a", b"bc"]));
-    reports.until("silent", |told| told.durable.contains_key(&SILENT));
+    reports.until("silent", |observed| observed.durable.contains_key(&SILENT));
     let mut last = 0;
     let mut go_on = |opened: &mut Opened, until: &dyn Fn(&Opened) -> bool| {
         while !until(opened) {
@@ -173,22 +176,22 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     assert!(disk.names().contains(&segment(1)));
 
     // The other group exceeds the limit, which does not affect this one.
-    let lasts = BTreeMap::from([(SILENT, Lsn(2)), (GROUP, Lsn(1))]);
-    let read = |most| {
-        let mut read = read_short_groups(&disk, dir(), &lasts, most).unwrap();
+    let last_lsns = BTreeMap::from([(SILENT, Lsn(2)), (GROUP, Lsn(1))]);
+    let read = |bytes_max| {
+        let mut read = read_short_groups(&disk, dir(), &last_lsns, bytes_max).unwrap();
         assert_eq!((read.len(), read.remove(&GROUP)), (2, Some(None)));
         read.remove(&SILENT).flatten()
     };
     assert_eq!((read(0), read(2)), (None, None));
     let records = read(3).expect("three bytes");
-    let mut again = batch(SILENT, 3, &[]);
+    let mut rewritten = batch(SILENT, 3, &[]);
     for record in &records {
-        again.push(|out| out.extend_from_slice(&record.bytes));
+        rewritten.push(|out| out.extend_from_slice(&record.bytes));
     }
-    assert!(opened.wal.write_anew(again));
+    assert!(opened.wal.write_anew(rewritten));
     go_on(&mut opened, &|opened| opened.wal.reclaim(SILENT).is_none());
     go_on(&mut opened, &|_| !disk.names().contains(&segment(1)));
-    let found = read_group(&disk, dir(), SILENT, Lsn(4)).unwrap();
-    let found: Vec<_> = found.iter().map(|r| (r.lsn.0, &r.bytes[..])).collect();
-    assert_eq!(found, [(3, &b"a"[..]), (4, b"bc")]);
+    let recovered = read_group(&disk, dir(), SILENT, Lsn(4)).unwrap();
+    let recovered: Vec<_> = recovered.iter().map(|r| (r.lsn.0, &r.bytes[..])).collect();
+    assert_eq!(recovered, [(3, &b"a"[..]), (4, b"bc")]);
 }

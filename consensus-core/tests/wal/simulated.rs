@@ -108,10 +108,10 @@ pub(crate) fn stopped() -> FaultyDisk {
 pub(crate) fn recovered(disk: &FaultyDisk) -> Result<u64, OpenError> {
     let opened = try_open(disk, &Reports::default())?;
     assert!(opened.boot > Boot(0));
-    let found = contents(&opened.records);
-    let count = found.len() as u64;
+    let recovered = contents(&opened.records);
+    let count = recovered.len() as u64;
     let expected: Vec<_> = (1..=count).map(|lsn| (lsn, payload(lsn))).collect();
-    assert!(found == expected, "other records than were written");
+    assert!(recovered == expected, "other records than were written");
     Ok(count)
 }
 
@@ -120,6 +120,6 @@ pub(crate) fn groups(disk: &FaultyDisk, number: u64) -> Vec<usize> {
     let bytes = disk.bytes(&segment(number));
     (0..bytes.len())
         .step_by(512)
-        .filter(|at| bytes.get(at + 4..at + 8) == Some(b"grp\x01"))
+        .filter(|offset| bytes.get(offset + 4..offset + 8) == Some(b"grp\x01"))
         .collect()
 }

@@ -42,8 +42,8 @@ pub(crate) fn store(disk: &FaultyDisk) -> SnapshotStore {
 }
 
 pub(crate) fn kept(disk: &FaultyDisk, index: u64) -> Manifest {
-    let kept = store(disk).keep(&manifest(index), chunks(index).into_iter());
-    kept.expect("there is room")
+    let stored = store(disk).keep(&manifest(index), chunks(index).into_iter());
+    stored.expect("there is room")
 }
 
 pub(crate) fn read(store: &SnapshotStore, index: u64) -> Result<Vec<Bytes>, SnapshotError> {
@@ -59,9 +59,9 @@ fn a_snapshot_is_read_as_it_was_kept() {
     let disk = FaultyDisk::default();
     let manifest = kept(&disk, 5);
     assert_eq!(manifest.size, disk.bytes(&the_file(&disk)).len() as u64);
-    let again = store(&disk.copy());
-    assert_eq!(again.manifests(), [manifest]);
-    assert_eq!(read(&again, 5).unwrap(), chunks(5));
+    let reopened = store(&disk.copy());
+    assert_eq!(reopened.manifests(), [manifest]);
+    assert_eq!(read(&reopened, 5).unwrap(), chunks(5));
 }
 
 /// RF-82: whichever parts of a file survive a crash, the previous snapshot is intact, and the new
@@ -88,14 +88,14 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
             let store = store(&disk);
             assert_eq!(read(&store, 5).unwrap(), chunks(5));
             match read(&store, 9) {
-                Ok(found) => assert_eq!(found, chunks(9)),
+                Ok(actual) => assert_eq!(actual, chunks(9)),
                 Err(error) => {
                     assert!(matches!(error, SnapshotError::Missing { .. }), "{error}");
                     assert!(!reported, "a reported snapshot is gone");
                 }
             }
-            let left = disk.names().len();
-            assert_eq!(left, store.manifests().len(), "nothing half is left");
+            let file_count = disk.names().len();
+            assert_eq!(file_count, store.manifests().len(), "nothing half is left");
         }
     }
     assert!(states > 20, "only {states} crashes");
@@ -108,10 +108,10 @@ fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
     kept(&disk, 5);
     let file = the_file(&disk);
     let good = disk.bytes(&file);
-    for at in 0..good.len() {
+    for offset in 0..good.len() {
         let disk = disk.copy();
         let mut bytes = good.clone();
-        bytes[at] ^= 0x10;
+        bytes[offset] ^= 0x10;
         disk.put(&file, bytes);
         let store = store(&disk);
         let error = read(&store, 5).expect_err("a flipped bit is seen");
@@ -191,10 +191,10 @@ fn an_abandoned_snapshot_is_not_synced() {
     let disk = FaultyDisk::default();
     let store = store(&disk);
     let syncs = disk.state().faults.syncs;
-    let kept = store.keep_while(&manifest(5), chunks(5).into_iter(), || false);
+    let stored = store.keep_while(&manifest(5), chunks(5).into_iter(), || false);
     assert!(
-        matches!(kept, Err(SnapshotError::Stopped { .. })),
-        "{kept:?}"
+        matches!(stored, Err(SnapshotError::Stopped { .. })),
+        "{stored:?}"
     );
     assert_eq!(disk.state().faults.syncs, syncs);
     assert_eq!(disk.names().len(), 0);
@@ -254,17 +254,17 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
     assert!(store.outgoing(manifest(5).id).is_err());
     // Another node had sent it, so the ids differ.
-    let again = Manifest {
+    let duplicate = Manifest {
         id: SnapshotId(8 << 64 | 5),
         ..manifest(5)
     };
-    let kept = store.keep(&again, chunks(5).into_iter()).unwrap();
-    assert_eq!(kept.id, manifest(5).id);
+    let stored = store.keep(&duplicate, chunks(5).into_iter()).unwrap();
+    assert_eq!(stored.id, manifest(5).id);
     // Other nodes tell the two apart by size, and so never resume a copy of the first with bytes of
     // the second.
-    assert_ne!(kept.size, first.size);
-    assert_eq!(kept.size, disk.bytes(&file).len() as u64);
-    assert_eq!(store.verify_again(kept.id), Ok(()));
+    assert_ne!(stored.size, first.size);
+    assert_eq!(stored.size, disk.bytes(&file).len() as u64);
+    assert_eq!(store.verify_again(stored.id), Ok(()));
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
     assert_eq!(disk.names(), [file]);
 }
@@ -295,10 +295,10 @@ fn copy_into(
 
 #[test]
 fn a_copy_is_the_same_snapshot_and_comes_once() {
-    let (one, two) = (FaultyDisk::default(), FaultyDisk::default());
-    let manifest = kept(&one, 5);
-    let bytes = one.bytes(&the_file(&one));
-    let target = store(&two);
+    let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
+    let manifest = kept(&source_disk, 5);
+    let bytes = source_disk.bytes(&the_file(&source_disk));
+    let target = store(&target_disk);
     copy_into(&target, &manifest, &bytes).unwrap();
     assert_eq!(read(&target, 5).unwrap(), chunks(5));
     assert!(
@@ -309,10 +309,10 @@ fn a_copy_is_the_same_snapshot_and_comes_once() {
 
 #[test]
 fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
-    let (one, two) = (FaultyDisk::default(), FaultyDisk::default());
-    let manifest = kept(&one, 5);
-    let mut bytes = one.bytes(&the_file(&one));
-    let target = store(&two);
+    let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
+    let manifest = kept(&source_disk, 5);
+    let mut bytes = source_disk.bytes(&the_file(&source_disk));
+    let target = store(&target_disk);
     bytes[60] ^= 1;
     assert!(copy_into(&target, &manifest, &bytes).is_err());
     bytes[60] ^= 1;
@@ -325,7 +325,11 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     longer.write(&bytes).unwrap();
     assert!(longer.write(b"!").is_err(), "more than was announced");
     target.discard(longer);
-    assert!(two.names().is_empty(), "nothing is left: {:?}", two.names());
+    assert!(
+        target_disk.names().is_empty(),
+        "nothing is left: {:?}",
+        target_disk.names()
+    );
 }
 
 #[test]

@@ -39,22 +39,22 @@ impl Told {
 pub(crate) struct Reports(Arc<(Mutex<Told>, Condvar)>);
 
 impl Reports {
-    fn tell(&self, change: impl FnOnce(&mut Told)) {
+    fn record(&self, change: impl FnOnce(&mut Told)) {
         change(&mut self.0.0.lock().expect("no panic under the lock"));
         self.0.1.notify_all();
     }
 
     /// Waits until `done`. The one-minute timeout only guards against a hang.
-    pub(crate) fn until(&self, what: &str, done: impl Fn(&Told) -> bool) -> Told {
-        let told = self.0.0.lock().expect("no panic under the lock");
+    pub(crate) fn until(&self, description: &str, done: impl Fn(&Told) -> bool) -> Told {
+        let observed = self.0.0.lock().expect("no panic under the lock");
         let minute = Duration::from_secs(60);
         let waited = self
             .0
             .1
-            .wait_timeout_while(told, minute, |told| !done(told));
-        let (told, timeout) = waited.expect("no panic under the lock");
-        assert!(!timeout.timed_out(), "never {what}: {told:?}");
-        told.clone()
+            .wait_timeout_while(observed, minute, |observed| !done(observed));
+        let (observed, timeout) = waited.expect("no panic under the lock");
+        assert!(!timeout.timed_out(), "never {description}: {observed:?}");
+        observed.clone()
     }
 
     pub(crate) fn until_durable(&self, lsn: u64) {
@@ -68,30 +68,30 @@ impl Reports {
 
 impl Completion for Reports {
     fn durable(&self, group: GroupId, lsn: Lsn) {
-        self.tell(|told| {
-            let before = told.durable.insert(group, lsn);
+        self.record(|observed| {
+            let before = observed.durable.insert(group, lsn);
             assert!(before < Some(lsn), "a watermark went back");
         });
     }
 
     fn failed(&self, failure: DiskFailure) {
-        self.tell(|told| told.failure = Some(failure));
+        self.record(|observed| observed.failure = Some(failure));
     }
 
     fn full(&self, full: bool) {
-        self.tell(|told| told.full.push(full));
+        self.record(|observed| observed.full.push(full));
     }
 
     fn undeleted(&self, file: &str, _: &str) {
-        self.tell(|told| told.undeleted.push(file.to_owned()));
+        self.record(|observed| observed.undeleted.push(file.to_owned()));
     }
 }
 
 /// Polls for a condition that the log does not report.
-pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
+pub(crate) fn eventually(description: &str, condition: impl Fn() -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < until, "never {what}");
+    while !condition() {
+        assert!(Instant::now() < until, "never {description}");
         thread::sleep(Duration::from_millis(1));
     }
 }

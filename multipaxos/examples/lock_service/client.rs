@@ -68,7 +68,7 @@ pub(crate) struct Holder {
     pub(crate) session: SessionId,
     lease: Duration,
     /// Until this instant, no other session can hold this session's locks.
-    sure: Instant,
+    valid_until: Instant,
 }
 
 /// The error for a lease that has expired, or may have.
@@ -76,7 +76,7 @@ const LOST: &str = "lost: the lease has run out";
 
 impl Holder {
     pub(crate) async fn open(mut caller: Caller, lease: Duration) -> Anything<Self> {
-        let sure = Instant::now() + lease;
+        let valid_until = Instant::now() + lease;
         let open = Operation::Open {
             lease: lease.as_millis() as u64,
         };
@@ -89,51 +89,51 @@ impl Holder {
             caller,
             session,
             lease,
-            sure,
+            valid_until,
         })
     }
 
     /// Returns the service's response, if it arrives while the lease is known to be valid.
     async fn ask(&mut self, operation: &Operation) -> Anything<Outcome> {
-        let asked = timeout_at(self.sure, self.caller.ask(operation));
-        asked.await.map_err(|_| LOST)?
+        let response = timeout_at(self.valid_until, self.caller.ask(operation));
+        response.await.map_err(|_| LOST)?
     }
 
-    async fn keep(&mut self) -> Anything<()> {
-        let sure = Instant::now() + self.lease;
+    async fn renew(&mut self) -> Anything<()> {
+        let valid_until = Instant::now() + self.lease;
         let session = self.session;
         self.ask(&Operation::Keep { session }).await?;
-        self.sure = sure;
+        self.valid_until = valid_until;
         Ok(())
     }
 
     async fn keep_when_due(&mut self) -> Anything<()> {
         sleep_until(self.due()).await;
-        self.keep().await
+        self.renew().await
     }
 
     /// Returns when the lease is due for renewal.
     fn due(&self) -> Instant {
-        self.sure - self.lease * 2 / 3
+        self.valid_until - self.lease * 2 / 3
     }
 
     /// Waits until the lock is granted.
     pub(crate) async fn lock(&mut self, name: &Bytes) -> Anything<Token> {
         let (session, name) = (self.session, name.clone());
-        let mut ask = Operation::Acquire {
+        let mut acquire = Operation::Acquire {
             session,
             name: name.clone(),
             waits: true,
         };
         loop {
-            if let Outcome::Held { token } = self.ask(&ask).await? {
+            if let Outcome::Held { token } = self.ask(&acquire).await? {
                 return Ok(token);
             }
             let name = name.clone();
-            ask = Operation::Stands { session, name };
+            acquire = Operation::Stands { session, name };
             sleep(LOOK).await;
             if Instant::now() >= self.due() {
-                self.keep().await?;
+                self.renew().await?;
             }
         }
     }

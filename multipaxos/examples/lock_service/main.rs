@@ -162,7 +162,7 @@ fn print(outcome: Outcome) -> Anything<()> {
 async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> Anything<()> {
     // Start reading before acquiring the lock: the parent process may close standard input
     // immediately.
-    let (end, ended) = oneshot::channel();
+    let (end, end_signal) = oneshot::channel();
     std::thread::spawn(move || {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
         let _ = end.send(());
@@ -172,7 +172,7 @@ async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> Anything<()> {
     let token = holder.lock(&name.to_owned().into()).await?;
     println!("held {name} {token}");
     let done = async {
-        let _ = ended.await;
+        let _ = end_signal.await;
     };
     holder.keep_until(done).await
 }

@@ -33,9 +33,12 @@ impl Session {
     /// Creates a session whose lease starts now. The state has the millisecond range of a snapshot,
     /// so a lease beyond that range never expires, whether or not the replica was restored from a
     /// snapshot.
-    fn begins(now: Duration, lease: Duration) -> Self {
-        let ends = now.saturating_add(lease).min(NEVER);
-        Self { lease, ends }
+    fn starting_at(now: Duration, lease: Duration) -> Self {
+        let expires_at = now.saturating_add(lease).min(NEVER);
+        Self {
+            lease,
+            ends: expires_at,
+        }
     }
 
     /// Handles a tick and returns whether the lease has expired. `is_new` is true if the tick
@@ -43,8 +46,8 @@ impl Session {
     fn ticks(&mut self, now: Duration, is_new: bool) -> bool {
         if self.ends == NEVER && is_new {
             // Add one millisecond, because the clock rounds down.
-            let begins = now.saturating_add(Duration::from_millis(1));
-            *self = Self::begins(begins, self.lease);
+            let starts_at = now.saturating_add(Duration::from_millis(1));
+            *self = Self::starting_at(starts_at, self.lease);
         }
         self.ends <= now && self.ends < NEVER
     }
@@ -83,10 +86,10 @@ impl Service {
         self.events.push_back(event);
     }
 
-    fn record_event(&mut self, at: u64, name: Bytes, token: Token, change: Change) {
-        self.changed = at;
+    fn record_event(&mut self, index: u64, name: Bytes, token: Token, change: Change) {
+        self.changed = index;
         self.remember(Event {
-            at,
+            at: index,
             name,
             token,
             change,
@@ -101,84 +104,92 @@ impl Service {
     }
 
     /// Passes the lock from its departed holder to the first waiting session.
-    fn pass_on(&mut self, at: u64, name: &Bytes, change: Change) {
+    fn pass_on(&mut self, index: u64, name: &Bytes, change: Change) {
         let Some(lock) = self.locks.get_mut(name) else {
             return;
         };
         let before = lock.token;
         let next = lock.waiting.pop_front();
         match next {
-            Some(next) => (lock.holder, lock.token) = (next, at),
+            Some(next) => (lock.holder, lock.token) = (next, index),
             None => drop(self.locks.remove(name)),
         }
-        self.record_event(at, name.clone(), before, change);
+        self.record_event(index, name.clone(), before, change);
         if next.is_some() {
-            self.record_event(at, name.clone(), at, Change::Granted);
+            self.record_event(index, name.clone(), index, Change::Granted);
         }
     }
 
     /// Ends these sessions. All are removed before any lock is passed on: if one of them became the
     /// next holder, the same token would be issued twice.
-    fn end(&mut self, at: u64, ended: &[SessionId]) {
-        for session in ended {
+    fn end(&mut self, index: u64, ended_sessions: &[SessionId]) {
+        for session in ended_sessions {
             self.sessions.remove(session);
         }
         let mut lost = Vec::new();
         for (name, lock) in &mut self.locks {
-            lock.waiting.retain(|one| self.sessions.contains_key(one));
+            lock.waiting
+                .retain(|waiter| self.sessions.contains_key(waiter));
             if !self.sessions.contains_key(&lock.holder) {
                 lost.push(name.clone());
             }
         }
         for name in lost {
-            self.pass_on(at, &name, Change::Lost);
+            self.pass_on(index, &name, Change::Lost);
         }
     }
 
-    fn tick(&mut self, at: u64, tick: Tick) {
+    fn tick(&mut self, index: u64, tick: Tick) {
         let before = self.clock;
         self.clock.hear(tick);
         // Ignore a tick from a former leader: it may predate a lease that has not started.
         let (now, is_new) = (self.clock.now(), self.clock != before);
         let sessions = self.sessions.iter_mut();
-        let over = sessions.filter_map(|(id, session)| session.ticks(now, is_new).then_some(*id));
-        let over: Vec<SessionId> = over.collect();
-        if !over.is_empty() {
-            self.end(at, &over);
+        let expired =
+            sessions.filter_map(|(id, session)| session.ticks(now, is_new).then_some(*id));
+        let expired: Vec<SessionId> = expired.collect();
+        if !expired.is_empty() {
+            self.end(index, &expired);
         }
     }
 
-    fn acquire(&mut self, at: u64, session: SessionId, name: Bytes, waits: bool) -> Outcome {
+    fn acquire(
+        &mut self,
+        index: u64,
+        session: SessionId,
+        name: Bytes,
+        should_wait: bool,
+    ) -> Outcome {
         let Some(lock) = self.locks.get_mut(&name) else {
             let lock = Lock {
                 holder: session,
-                token: at,
+                token: index,
                 waiting: VecDeque::new(),
             };
             self.locks.insert(name.clone(), lock);
-            self.record_event(at, name, at, Change::Granted);
-            return Outcome::Held { token: at };
+            self.record_event(index, name, index, Change::Granted);
+            return Outcome::Held { token: index };
         };
-        if waits && lock.holder != session && !lock.waiting.contains(&session) {
+        if should_wait && lock.holder != session && !lock.waiting.contains(&session) {
             lock.waiting.push_back(session);
         }
         match self.standing(session, &name) {
             Outcome::NotHeld {} => Outcome::Busy {
                 token: self.locks[&name].token,
             },
-            standing => standing,
+            status => status,
         }
     }
 
-    fn release(&mut self, at: u64, session: SessionId, name: &Bytes) -> Outcome {
+    fn release(&mut self, index: u64, session: SessionId, name: &Bytes) -> Outcome {
         match self.standing(session, name) {
-            Outcome::Held { .. } => self.pass_on(at, name, Change::Released),
+            Outcome::Held { .. } => self.pass_on(index, name, Change::Released),
             Outcome::Waiting { .. } => {
                 let lock = self
                     .locks
                     .get_mut(name)
                     .expect("the session is queued for this lock");
-                lock.waiting.retain(|one| *one != session);
+                lock.waiting.retain(|waiter| *waiter != session);
             }
             other => return other,
         }
@@ -192,7 +203,7 @@ impl Service {
         if lock.holder == session {
             return Outcome::Held { token: lock.token };
         }
-        match lock.waiting.iter().position(|one| *one == session) {
+        match lock.waiting.iter().position(|waiter| *waiter == session) {
             Some(before) => Outcome::Waiting {
                 before: before as u64,
             },
@@ -237,23 +248,23 @@ impl Service {
         }
     }
 
-    fn execute(&mut self, at: u64, operation: Operation) -> Outcome {
+    fn execute(&mut self, index: u64, operation: Operation) -> Outcome {
         let now = self.clock.now();
         match operation {
-            Operation::Tick { tick } => self.tick(at, tick),
+            Operation::Tick { tick } => self.tick(index, tick),
             Operation::Raise { by } if by <= self.raised => {
                 return Outcome::NotRaised { above: self.raised };
             }
             Operation::Raise { by } => self.raised = by,
             Operation::EarlierOpen { lease } => {
-                let session = Session::begins(now, Duration::from_millis(lease));
-                self.sessions.insert(at, session);
-                return Outcome::Session { session: at };
+                let session = Session::starting_at(now, Duration::from_millis(lease));
+                self.sessions.insert(index, session);
+                return Outcome::Session { session: index };
             }
             Operation::Open { lease } => {
                 let session = Session::new(Duration::from_millis(lease));
-                self.sessions.insert(at, session);
-                return Outcome::Session { session: at };
+                self.sessions.insert(index, session);
+                return Outcome::Session { session: index };
             }
             Operation::Keep { session }
             | Operation::EarlierKeep { session }
@@ -270,15 +281,15 @@ impl Service {
             }
             Operation::EarlierKeep { session } => {
                 let session = self.sessions.get_mut(&session).expect("checked above");
-                *session = Session::begins(now, session.lease);
+                *session = Session::starting_at(now, session.lease);
             }
-            Operation::Close { session } => self.end(at, &[session]),
+            Operation::Close { session } => self.end(index, &[session]),
             Operation::Acquire {
                 session,
                 name,
                 waits,
-            } => return self.acquire(at, session, name, waits),
-            Operation::Release { session, name } => return self.release(at, session, &name),
+            } => return self.acquire(index, session, name, waits),
+            Operation::Release { session, name } => return self.release(index, session, &name),
             query => return self.evaluate(&query),
         }
         Outcome::Done {}

@@ -92,8 +92,14 @@ impl Service {
                     service.forgotten = forgotten;
                 }
                 Piece::Session { id, lease, ends } => {
-                    let [lease, ends] = [lease, ends].map(Duration::from_millis);
-                    service.sessions.insert(id, Session { lease, ends });
+                    let [lease, expires_at] = [lease, ends].map(Duration::from_millis);
+                    service.sessions.insert(
+                        id,
+                        Session {
+                            lease,
+                            ends: expires_at,
+                        },
+                    );
                 }
                 Piece::Lock {
                     name,

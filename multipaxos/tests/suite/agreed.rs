@@ -17,12 +17,12 @@ fn one_accepts() -> Options {
 }
 
 /// Asserts that both nodes delivered the same entries.
-fn assert_agreement(cluster: &Cluster, one: u16, other: u16) {
-    let held = cluster.told(one);
+fn assert_agreement(cluster: &Cluster, first: u16, other: u16) {
+    let committed = cluster.told(first);
     for (slot, command) in cluster.told(other) {
-        let same = held.iter().find(|(at, _)| *at == slot);
+        let same = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            same.is_none_or(|(_, known)| *known == command),
+            same.is_none_or(|(_, existing)| *existing == command),
             "another command in slot {slot}"
         );
     }
@@ -38,9 +38,9 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
     others.iter().for_each(|node| cluster.cut(leader, *node));
     cluster.propose(leader, "acknowledged");
-    let held = cluster.told(leader);
+    let committed = cluster.told(leader);
     assert_eq!(
-        held.last().map(|(_, command)| command.as_deref()),
+        committed.last().map(|(_, command)| command.as_deref()),
         Some(Some("acknowledged"))
     );
 
@@ -83,9 +83,9 @@ fn a_node_with_another_alpha_follows_no_leader() {
     assert!(!cluster.status(other).connected);
     assert!(cluster.status(other).chosen < cluster.status(leader).chosen);
     assert_eq!(cluster.leaders(), [leader]);
-    let names = |node: u16, named: u16| {
+    let names = |node: u16, peer: u16| {
         let warning = cluster.warning(node).unwrap_or_default();
-        warning.contains("`alpha`") && warning.contains(&format!("node {named}"))
+        warning.contains("`alpha`") && warning.contains(&format!("node {peer}"))
     };
     assert!(names(leader, other), "{:?}", cluster.warning(leader));
     assert!(names(other, 1 + u16::from(other == 1)));
@@ -123,26 +123,26 @@ fn a_node_of_the_first_release_takes_part() {
     let mut cluster = Cluster::new(3, one_accepts());
     let before = cluster.sent.len();
     cluster.receive(2, 1, Message::Heartbeat { round: 7 });
-    let answered = cluster.sent[before..].iter().any(|(from, to, message)| {
+    let has_responded = cluster.sent[before..].iter().any(|(from, to, message)| {
         (*from, *to) == (1, 2) && matches!(message, Message::Alive { round: 7, .. })
     });
-    assert!(answered);
+    assert!(has_responded);
 
     let mut cluster = Cluster::new(2, Options::default());
     cluster.stop(2);
     for _ in 0..10 {
         cluster.run(SECOND / 20);
-        let asked = cluster.sent.iter().rev().find_map(|sent| match sent {
+        let last_round = cluster.sent.iter().rev().find_map(|sent| match sent {
             (1, 2, Message::Heartbeat { round }) => Some(*round),
             _ => None,
         });
-        let answer = Message::Alive {
-            round: asked.expect("it asks in every round"),
+        let response = Message::Alive {
+            round: last_round.expect("it asks in every round"),
             promised: Ballot::ZERO,
             leader: Ballot::ZERO,
             chosen: Index::ZERO,
         };
-        cluster.receive(2, 1, answer);
+        cluster.receive(2, 1, response);
     }
     assert!(cluster.status(1).connected);
 }

@@ -74,7 +74,7 @@ fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
             syncs: Rc::clone(&syncs),
         }
     };
-    let test = MachineTest::on_disk(disks, |chance| vec![chance.below(256) as u8; 3]);
+    let test = MachineTest::on_disk(disks, |rng| vec![rng.below(256) as u8; 3]);
     let sum = test.hold::<MultiPaxos>(0..100);
     let (syncs, (_, received)) = (syncs.get(), sum.snapshots);
     println!("{syncs} syncs, {:?}, {:?}", sum.snapshots, sum.checks);

@@ -53,8 +53,8 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 10);
     for node in others(5, leader) {
-        let told = cluster.told(node);
-        let commands: Vec<_> = told
+        let committed = cluster.told(node);
+        let commands: Vec<_> = committed
             .iter()
             .filter_map(|(_, command)| command.as_deref())
             .collect();
@@ -78,9 +78,9 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     cluster.propose(middle, "x");
     cluster.run(SECOND / 10);
     for node in 1..=5 {
-        let told = cluster.told(node);
+        let committed = cluster.told(node);
         assert_eq!(
-            told.last().and_then(|(_, c)| c.as_deref()),
+            committed.last().and_then(|(_, c)| c.as_deref()),
             Some("x"),
             "{node}"
         );
@@ -99,34 +99,34 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
 #[test]
 fn a_node_that_lags_behind_may_take_over() {
     let (mut cluster, leader) = settled(5);
-    let behind = others(5, leader)[0];
-    cluster.cut(leader, behind);
-    for node in others(5, behind) {
-        cluster.cut(behind, node);
+    let lagging = others(5, leader)[0];
+    cluster.cut(leader, lagging);
+    for node in others(5, lagging) {
+        cluster.cut(lagging, node);
     }
     for command in ["x", "y", "z"] {
         cluster.propose(leader, command);
     }
     cluster.run(SECOND / 10);
-    assert!(cluster.told(behind).is_empty());
+    assert!(cluster.told(lagging).is_empty());
     cluster.heal();
-    let rest = others(5, behind);
+    let rest = others(5, lagging);
     for a in &rest {
         for b in rest.iter().filter(|b| *b != a) {
             cluster.cut(*a, *b);
         }
     }
-    cluster.cut(leader, behind);
+    cluster.cut(leader, lagging);
     cluster.run(SECOND);
     assert!(
-        cluster.leaders().contains(&behind),
+        cluster.leaders().contains(&lagging),
         "{:?}",
         cluster.leaders()
     );
-    cluster.propose(behind, "last");
+    cluster.propose(lagging, "last");
     cluster.run(SECOND / 10);
-    let told = cluster.told(behind);
-    let commands: Vec<_> = told
+    let committed = cluster.told(lagging);
+    let commands: Vec<_> = committed
         .iter()
         .filter_map(|(_, command)| command.as_deref())
         .collect();
@@ -181,11 +181,11 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
     let mut cluster = Cluster::new(3, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
-    let [other, behind] = others(3, leader)[..] else {
+    let [other, lagging] = others(3, leader)[..] else {
         panic!("three nodes");
     };
-    cluster.cut(leader, behind);
-    cluster.cut(other, behind);
+    cluster.cut(leader, lagging);
+    cluster.cut(other, lagging);
     for command in ["a", "b", "c", "d"] {
         cluster.propose(leader, command);
         cluster.run(SECOND / 200);
@@ -202,12 +202,12 @@ fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
     cluster.ask(leader, Request::SnapshotTaken(Box::new(manifest)));
     assert_eq!(cluster.status(leader).base, Index(4));
     // The response to the first accept arrives late, when the second would be sent next.
-    let late = Message::Accepted {
+    let delayed = Message::Accepted {
         ballot: cluster.status(leader).promised,
         first: Index(1),
         last: Index(1),
     };
-    cluster.receive(behind, leader, late);
+    cluster.receive(lagging, leader, delayed);
     cluster.heal();
     cluster.run(SECOND / 2);
     assert_eq!(cluster.leaders(), [leader]);
@@ -228,6 +228,9 @@ fn a_leader_shows_which_nodes_it_hears() {
         cluster.view(leader, other).and_then(|peer| peer.active)
     };
     assert_eq!(is_heard_after(&|_| {}), Some(true));
-    assert_eq!(is_heard_after(&|it| it.cut(leader, other)), Some(false));
-    assert_eq!(is_heard_after(&|it| it.heal()), Some(true));
+    assert_eq!(
+        is_heard_after(&|cluster| cluster.cut(leader, other)),
+        Some(false)
+    );
+    assert_eq!(is_heard_after(&|cluster| cluster.heal()), Some(true));
 }

@@ -24,7 +24,7 @@ fn candidate(count: u16) -> Cluster {
 }
 
 /// Node 1 leads, no other node campaigns, and nothing is in flight.
-fn led(count: u16) -> Cluster {
+fn cluster_with_leader(count: u16) -> Cluster {
     let mut cluster = candidate(count);
     cluster.run(Duration::from_millis(20));
     assert_eq!(cluster.leaders(), [1]);
@@ -46,7 +46,7 @@ fn a_leader_is_elected_in_one_round_trip_and_announces_it() {
 #[test]
 fn a_lone_batch_costs_three_messages_a_peer_and_one_write_a_node() {
     for count in [3, 5, 7] {
-        let mut cluster = led(count);
+        let mut cluster = cluster_with_leader(count);
         let mut commands = Commands::default();
         (0..100).for_each(|_| commands.push(b"x"));
         let token = None;
@@ -65,20 +65,20 @@ fn a_lone_batch_costs_three_messages_a_peer_and_one_write_a_node() {
 /// The earlier events can be deferred.
 #[test]
 fn an_application_is_woken_for_a_command_when_it_is_chosen() {
-    let mut cluster = led(3);
+    let mut cluster = cluster_with_leader(3);
     let before = cluster.events(1).count();
     let (token, commands) = (Some(Token(2)), Commands::one(b"x"));
     cluster.ask(1, Request::Propose { token, commands });
     cluster.run(Duration::from_millis(10));
-    let told = cluster.events(1).skip(before);
-    let can_wait: Vec<_> = told.map(MultiPaxos::can_wait).collect();
+    let events = cluster.events(1).skip(before);
+    let can_wait: Vec<_> = events.map(MultiPaxos::can_wait).collect();
     assert_eq!(can_wait, [true, false]);
 }
 
 #[test]
 fn reads_cost_two_messages_a_peer_and_no_write() {
     for count in [3, 5, 7] {
-        let mut cluster = led(count);
+        let mut cluster = cluster_with_leader(count);
         cluster.ask(1, Request::Read { token: Token(2) });
         cluster.run(Duration::from_millis(10));
         assert_eq!(cluster.sent.len(), 2 * (usize::from(count) - 1));

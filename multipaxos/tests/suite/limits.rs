@@ -5,7 +5,7 @@ use multipaxos::{Config, Options};
 
 #[test]
 fn a_leader_that_may_send_nothing_is_rejected() {
-    let nothing = [
+    let zero_limits = [
         Options {
             inflight_accepts_max: 0,
             ..Options::default()
@@ -15,7 +15,7 @@ fn a_leader_that_may_send_nothing_is_rejected() {
             ..Options::default()
         },
     ];
-    for (options, name) in nothing.into_iter().zip(["accepts", "bytes"]) {
+    for (options, name) in zero_limits.into_iter().zip(["accepts", "bytes"]) {
         let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");
         let error = Config::new(NodeId(1), members, options).expect_err("nothing would be chosen");
         let text = format!("inflight_{name}_max is 0, so that acceptors would get no entries");

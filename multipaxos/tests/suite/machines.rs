@@ -10,18 +10,18 @@ use std::iter;
 
 /// The newest commands, joined.
 #[derive(Clone, Debug, Default)]
-struct Newest {
+struct RecentCommands {
     text: String,
     /// Snapshots lack the last letter.
     is_cut: bool,
 }
 
-impl StateMachine for Newest {
+impl StateMachine for RecentCommands {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         self.text
             .extend(command.iter().map(|byte| char::from(*byte)));
-        let more = self.text.len().saturating_sub(40);
-        self.text.drain(..more);
+        let excess = self.text.len().saturating_sub(40);
+        self.text.drain(..excess);
         self.text.clone().into()
     }
 
@@ -42,13 +42,13 @@ impl StateMachine for Newest {
     }
 }
 
-fn command(chance: &mut Chance) -> Vec<u8> {
-    vec![b'a' + chance.below(26) as u8; 1 + chance.below(5) as usize]
+fn command(rng: &mut Chance) -> Vec<u8> {
+    vec![b'a' + rng.below(26) as u8; 1 + rng.below(5) as usize]
 }
 
 #[test]
 fn a_correct_state_machine_passes_forty_seeds() {
-    let sum = run_machine::<MultiPaxos, Newest>(0..40, command);
+    let sum = run_machine::<MultiPaxos, RecentCommands>(0..40, command);
     println!(
         "{} events, {:?}, {:?}",
         sum.events, sum.snapshots, sum.checks
@@ -59,13 +59,13 @@ fn a_correct_state_machine_passes_forty_seeds() {
 
 #[test]
 fn a_snapshot_that_drops_a_letter_is_found_within_five_seeds() {
-    let cut = |_| Newest {
+    let cut = |_| RecentCommands {
         is_cut: true,
-        ..Newest::default()
+        ..RecentCommands::default()
     };
     let test = MachineTest::new(cut, command);
-    let found = (0..5).find_map(|seed| test.run::<MultiPaxos>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
+    let violation = (0..5).find_map(|seed| test.run::<MultiPaxos>(seed).violation);
+    let violation = violation.expect("it survives 5 seeds");
     assert_eq!(
         violation.property, "snapshots restore the state",
         "{violation}"

@@ -28,7 +28,7 @@ fn quiet() -> Options {
     }
 }
 
-fn told(state: &State<MultiPaxos>, command: &[u8]) -> bool {
+fn has_committed(state: &State<MultiPaxos>, command: &[u8]) -> bool {
     state.told().any(|(_, event)| match event {
         Event::Committed(run) => run.iter().any(|entry| entry == command),
         _ => false,
@@ -62,8 +62,8 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
     world
         .remember(|event| matches!(event, Event::Committed(_)))
         .always("validity", only_proposals_are_accepted)
-        .sometimes("x is chosen", |state| told(state, b"x"))
-        .sometimes("y is chosen", |state| told(state, b"y"))
+        .sometimes("x is chosen", |state| has_committed(state, b"x"))
+        .sometimes("y is chosen", |state| has_committed(state, b"y"))
         .explore()
 }
 
@@ -79,8 +79,8 @@ const NARROW: Bounds = Bounds {
 
 #[test]
 fn two_leaders_agree() {
-    let found = explore(&quiet(), NARROW, &duel());
-    found.assert_complete("two leaders", 10_000, &[]);
+    let report = explore(&quiet(), NARROW, &duel());
+    report.assert_complete("two leaders", 10_000, &[]);
 }
 
 /// Nodes 2 and 3 have blank disks, while the membership that all three know refers to the lost
@@ -124,8 +124,8 @@ fn two_leaders_agree_through_a_crash() {
         crashes: 1,
         ..NARROW
     };
-    let found = explore(&quiet(), bounds, &duel());
-    found.assert_complete("two leaders, one crash", 150_000, &[]);
+    let report = explore(&quiet(), bounds, &duel());
+    report.assert_complete("two leaders, one crash", 150_000, &[]);
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
         ..NARROW
     };
     let requests = [vec![lead(1), propose(b"x")], vec![lead(2)]];
-    let found = explore(&quiet(), bounds, &requests);
-    found.assert_complete(
+    let report = explore(&quiet(), bounds, &requests);
+    report.assert_complete(
         "two leaders, one crash, one log rewritten",
         300_000,
         &["y is chosen"],
@@ -152,19 +152,24 @@ mod planted {
     use multipaxos::PlantedBug;
 
     #[track_caller]
-    fn finds(fault: PlantedBug, options: Options, bounds: Bounds, requests: &[Vec<Request>]) {
+    fn assert_bug_found(
+        fault: PlantedBug,
+        options: Options,
+        bounds: Bounds,
+        requests: &[Vec<Request>],
+    ) {
         let options = Options {
             fault: Some(fault),
             ..options
         };
-        let found = explore(&options, bounds, requests);
-        eprintln!("{fault:?}: {found}");
-        assert!(found.counterexample.is_some(), "{fault:?}: {found}");
+        let report = explore(&options, bounds, requests);
+        eprintln!("{fault:?}: {report}");
+        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
     #[test]
     fn a_promise_before_the_disk_is_found() {
-        finds(PlantedBug::PromiseBeforeDisk, quiet(), NARROW, &duel());
+        assert_bug_found(PlantedBug::PromiseBeforeDisk, quiet(), NARROW, &duel());
     }
 
     /// All nodes must accept: an acceptance of node 2 that the first ballot asked for arrives when node
@@ -181,6 +186,6 @@ mod planted {
             messages: 3,
             ..NARROW
         };
-        finds(PlantedBug::LateAcceptances, options, bounds, &requests);
+        assert_bug_found(PlantedBug::LateAcceptances, options, bounds, &requests);
     }
 }

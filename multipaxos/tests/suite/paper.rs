@@ -71,13 +71,18 @@ fn accept(ballot: Ballot, run: Run, chosen: u64) -> Message {
 }
 
 /// Slots that `from` has proposed to `to` under `ballot`: kind and command.
-fn proposed(cluster: &Cluster, from: u16, to: u16, under: Ballot) -> Vec<(u64, EntryKind, String)> {
+fn proposed(
+    cluster: &Cluster,
+    from: u16,
+    to: u16,
+    expected_ballot: Ballot,
+) -> Vec<(u64, EntryKind, String)> {
     let mut slots = Vec::new();
     for (source, target, message) in &cluster.sent {
         let Message::Accept { ballot, run, .. } = message else {
             continue;
         };
-        if (*source, *target) == (from, to) && *ballot == under {
+        if (*source, *target) == (from, to) && *ballot == expected_ballot {
             for (offset, payload) in run.iter().enumerate() {
                 let text = String::from_utf8_lossy(payload).into_owned();
                 slots.push((run.first().0 + offset as u64, run.kind(), text));
@@ -88,8 +93,8 @@ fn proposed(cluster: &Cluster, from: u16, to: u16, under: Ballot) -> Vec<(u64, E
 }
 
 fn responses(cluster: &Cluster, from: u16) -> Vec<&Message> {
-    let mine = cluster.sent.iter().filter(|(source, ..)| *source == from);
-    mine.map(|(_, _, message)| message).collect()
+    let own_messages = cluster.sent.iter().filter(|(source, ..)| *source == from);
+    own_messages.map(|(_, _, message)| message).collect()
 }
 
 /// Candidate 2 of three, whose ballot is higher than the one it promised to node 1.
@@ -110,8 +115,9 @@ fn a_stable_leader_prepares_once() {
         cluster.propose(1, command);
         cluster.run(Duration::from_millis(10));
     }
-    let count =
-        |wanted: fn(&Message) -> bool| cluster.sent.iter().filter(|(_, _, m)| wanted(m)).count();
+    let count = |predicate: fn(&Message) -> bool| {
+        cluster.sent.iter().filter(|(_, _, m)| predicate(m)).count()
+    };
     assert_eq!(count(|m| matches!(m, Message::Prepare { .. })), 2);
     assert_eq!(count(|m| matches!(m, Message::Accept { .. })), 6);
     assert_eq!(count(|m| matches!(m, Message::Accepted { .. })), 6);
@@ -125,9 +131,9 @@ fn a_hole_is_filled_with_a_no_op() {
     let old = ballot(1, 1);
     cluster.receive(1, 2, accept(old, run(1, old, &["x"]), 0));
     cluster.receive(1, 2, accept(old, run(3, old, &["z"]), 0));
-    let mine = candidate(&mut cluster);
+    let own_ballot = candidate(&mut cluster);
     cluster.propose(2, "early");
-    cluster.receive(3, 2, promise(mine, 0, vec![]));
+    cluster.receive(3, 2, promise(own_ballot, 0, vec![]));
     cluster.propose(2, "new");
     let expected = [
         (1, EntryKind::Command, "x".into()),
@@ -135,7 +141,7 @@ fn a_hole_is_filled_with_a_no_op() {
         (3, EntryKind::Command, "z".into()),
         (4, EntryKind::Command, "new".into()),
     ];
-    assert_eq!(proposed(&cluster, 2, 3, mine), expected);
+    assert_eq!(proposed(&cluster, 2, 3, own_ballot), expected);
 }
 
 /// MP-02: the old leader rejoins with its own value in the hole, and adopts the no-op.
@@ -150,15 +156,15 @@ fn an_old_leader_drops_its_value_in_a_filled_hole() {
     cluster.start(1, disk);
     cluster.receive(1, 2, accept(old, run(1, old, &["x"]), 0));
     cluster.receive(1, 2, accept(old, run(3, old, &["z"]), 0));
-    let mine = candidate(&mut cluster);
+    let own_ballot = candidate(&mut cluster);
     cluster.cut(1, 2);
-    cluster.receive(3, 2, promise(mine, 0, vec![]));
+    cluster.receive(3, 2, promise(own_ballot, 0, vec![]));
     cluster.run(Duration::from_millis(20));
     cluster.heal();
     cluster.run(Duration::from_secs(1));
-    let told = [(1, Some("x".into())), (2, None), (3, Some("z".into()))];
+    let expected = [(1, Some("x".into())), (2, None), (3, Some("z".into()))];
     for node in 1..=3 {
-        assert_eq!(cluster.told(node), told, "node {node}");
+        assert_eq!(cluster.told(node), expected, "node {node}");
     }
 }
 
@@ -168,9 +174,9 @@ fn an_old_leader_drops_its_value_in_a_filled_hole() {
 fn a_promise_counts_only_when_all_its_pages_have_come() {
     let mut cluster = Cluster::new(3, quiet());
     let old = ballot(1, 1);
-    let mine = candidate(&mut cluster);
+    let own_ballot = candidate(&mut cluster);
     let page = |after, through, last, commands: &[&str]| Message::Promise {
-        ballot: mine,
+        ballot: own_ballot,
         page: Box::new(Page {
             after: Index(after),
             through: Index(through),
@@ -186,7 +192,7 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
     assert_eq!(cluster.status(2).role, Role::Candidate);
     cluster.receive(3, 2, page(2, 4, true, &["c", "d"]));
     assert_eq!(cluster.status(2).role, Role::Leader);
-    let slots = proposed(&cluster, 2, 3, mine);
+    let slots = proposed(&cluster, 2, 3, own_ballot);
     let commands: Vec<_> = slots
         .iter()
         .map(|(_, _, command)| command.as_str())
@@ -205,14 +211,14 @@ fn a_long_promise_comes_in_pages() {
     let old = ballot(1, 1);
     cluster.receive(1, 3, accept(old, run(1, old, &["aaa", "bbb", "ccc"]), 0));
     cluster.stop(1);
-    let mine = candidate(&mut cluster);
+    let own_ballot = candidate(&mut cluster);
     cluster.run(Duration::from_millis(10));
     let pages = cluster
         .sent
         .iter()
         .filter(|(from, _, message)| *from == 3 && matches!(message, Message::Promise { .. }));
     assert_eq!(pages.count(), 3);
-    assert_eq!(proposed(&cluster, 2, 3, mine).len(), 3);
+    assert_eq!(proposed(&cluster, 2, 3, own_ballot).len(), 3);
 }
 
 /// MP-05: the value of the highest ballot of each slot, not of each promise.
@@ -225,12 +231,12 @@ fn each_slot_takes_the_value_of_its_own_highest_ballot() {
         ..quiet()
     };
     let mut cluster = Cluster::new(3, options);
-    let mine = candidate(&mut cluster);
+    let own_ballot = candidate(&mut cluster);
     let first = vec![(one, run(1, one, &["X"])), (three, run(2, three, &["Z"]))];
     let second = vec![(two, run(1, two, &["Y"]))];
-    cluster.receive(1, 2, promise(mine, 0, first));
-    cluster.receive(3, 2, promise(mine, 0, second));
-    let slots = proposed(&cluster, 2, 3, mine);
+    cluster.receive(1, 2, promise(own_ballot, 0, first));
+    cluster.receive(3, 2, promise(own_ballot, 0, second));
+    let slots = proposed(&cluster, 2, 3, own_ballot);
     let commands: Vec<_> = slots
         .iter()
         .map(|(_, _, command)| command.as_str())
@@ -257,11 +263,11 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
     let old = ballot(1, 1);
     cluster.receive(1, 3, accept(old, run(1, old, &["a", "b"]), 2));
     cluster.ask(3, Request::SnapshotTaken(Box::new(manifest(2, old))));
-    let mine = candidate(&mut cluster);
+    let own_ballot = candidate(&mut cluster);
     cluster.stop(1);
     cluster.run(Duration::from_millis(10));
     let trimmed = Message::Trimmed {
-        ballot: mine,
+        ballot: own_ballot,
         through: Index(2),
     };
     assert!(responses(&cluster, 3).contains(&&trimmed));
@@ -275,7 +281,7 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
     cluster.ask(2, received);
     cluster.run(Duration::from_millis(100));
     assert_eq!(cluster.status(2).role, Role::Leader);
-    assert!(proposed(&cluster, 2, 3, mine).is_empty());
+    assert!(proposed(&cluster, 2, 3, own_ballot).is_empty());
     assert_eq!(cluster.status(2).chosen, Index(2));
 }
 

@@ -48,12 +48,12 @@ fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
 }
 
 fn commands(cluster: &Cluster, node: u16) -> Vec<String> {
-    let told = cluster.told(node).into_iter();
-    told.filter_map(|(_, command)| command).collect()
+    let committed = cluster.told(node).into_iter();
+    committed.filter_map(|(_, command)| command).collect()
 }
 
 /// Some node other than `node`.
-fn another(count: u16, node: u16) -> u16 {
+fn other_node(count: u16, node: u16) -> u16 {
     (1..=count)
         .find(|other| *other != node)
         .expect("more than one")
@@ -80,7 +80,7 @@ fn a_new_node_learns_then_votes() {
     for node in 1..=4 {
         assert_eq!(voters(&cluster, node), [1, 2, 3, 4], "at {node}");
     }
-    cluster.stop(another(3, leader));
+    cluster.stop(other_node(3, leader));
     cluster.propose(leader, "d");
     cluster.run(SECOND / 5);
     assert_eq!(commands(&cluster, 4), ["a", "b", "c", "d"], "three of four");
@@ -97,12 +97,12 @@ fn a_new_node_learns_then_votes() {
 
 /// Responds for `node` to the leader's newest heartbeat, with the chosen index `chosen`.
 fn respond_to_heartbeat(cluster: &mut Cluster, node: u16, leader: u16, chosen: Index) {
-    let asked = cluster.sent.iter().rev().find_map(|sent| match sent {
+    let last_round = cluster.sent.iter().rev().find_map(|sent| match sent {
         (from, to, Message::Heartbeat { round }) if (*from, *to) == (leader, node) => Some(*round),
         _ => None,
     });
     let message = Message::Alive {
-        round: asked.expect("the leader asks every member"),
+        round: last_round.expect("the leader asks every member"),
         promised: Ballot::ZERO,
         leader: Ballot::ZERO,
         chosen,
@@ -119,18 +119,18 @@ fn a_learner_that_holds_nothing_may_not_vote() {
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND);
     let promote = || change(vec![MemberChange::Promote(NodeId(4))]);
-    let behind = Reason::TooFarBehind { node: NodeId(4) };
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
     cluster.ask(leader, promote());
     assert_eq!(
         rejections(&cluster, leader),
-        std::slice::from_ref(&behind),
+        std::slice::from_ref(&too_far_behind),
         "it never ran"
     );
     respond_to_heartbeat(&mut cluster, 4, leader, Index::ZERO);
     cluster.ask(leader, promote());
     assert_eq!(
         rejections(&cluster, leader),
-        [behind.clone(), behind.clone()]
+        [too_far_behind.clone(), too_far_behind.clone()]
     );
     let chosen = cluster.status(leader).chosen;
     respond_to_heartbeat(&mut cluster, 4, leader, chosen);
@@ -146,7 +146,7 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
     let before = cluster.status(leader).chosen;
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND);
-    let late = |promised, chosen| Message::Alive {
+    let delayed_response = |promised, chosen| Message::Alive {
         round: 1,
         promised,
         leader: Ballot::ZERO,
@@ -157,12 +157,12 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
         round: ballot.round + 1,
         ..ballot
     };
-    cluster.receive(4, leader, late(higher, before));
+    cluster.receive(4, leader, delayed_response(higher, before));
     cluster.run(SECOND / 5);
     assert_eq!(cluster.status(leader).promised, ballot, "of another disk");
 
     let chosen = cluster.status(leader).chosen;
-    cluster.receive(4, leader, late(ballot, chosen));
+    cluster.receive(4, leader, delayed_response(ballot, chosen));
     cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
     assert_eq!(rejections(&cluster, leader), []);
 }
@@ -175,16 +175,16 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     (0..50).for_each(|_| cluster.propose(leader, "x"));
     cluster.run(SECOND / 2);
     let others: Vec<_> = (1..=5).filter(|node| *node != leader).collect();
-    let (late, lost) = (others[0], others[1]);
+    let (lagging, lost) = (others[0], others[1]);
     cluster.stop(lost);
-    for node in (1..=5).filter(|node| *node != late) {
-        cluster.cut(late, node);
+    for node in (1..=5).filter(|node| *node != lagging) {
+        cluster.cut(lagging, node);
     }
-    for what in [
+    for invalid_change in [
         MemberChange::Remove(NodeId(lost)),
         MemberChange::AddLearner(member(lost)),
     ] {
-        cluster.ask(leader, change(vec![what]));
+        cluster.ask(leader, change(vec![invalid_change]));
         cluster.run(SECOND / 2);
     }
     assert_eq!(rejections(&cluster, leader), []);
@@ -192,16 +192,16 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     cluster.run(SECOND);
     let lead = Request::TransferLeadership {
         token: Token(8),
-        to: Some(NodeId(late)),
+        to: Some(NodeId(lagging)),
     };
-    cluster.ask(late, lead);
+    cluster.ask(lagging, lead);
     cluster.run(SECOND / 10);
-    assert_eq!(cluster.leaders(), [late]);
+    assert_eq!(cluster.leaders(), [lagging]);
 
-    respond_to_heartbeat(&mut cluster, lost, late, Index::ZERO);
-    cluster.ask(late, change(vec![MemberChange::Promote(NodeId(lost))]));
-    let behind = Reason::TooFarBehind { node: NodeId(lost) };
-    assert_eq!(rejections(&cluster, late), [behind]);
+    respond_to_heartbeat(&mut cluster, lost, lagging, Index::ZERO);
+    cluster.ask(lagging, change(vec![MemberChange::Promote(NodeId(lost))]));
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(lost) };
+    assert_eq!(rejections(&cluster, lagging), [too_far_behind]);
 }
 
 /// Slot numbers continue across a change, and members keep their contexts.
@@ -217,7 +217,11 @@ fn the_log_continues_and_members_carry_their_context() {
     cluster.propose(leader, "after");
     cluster.run(SECOND / 5);
     for node in 1..=3 {
-        let slots: Vec<u64> = cluster.told(node).iter().map(|told| told.0).collect();
+        let slots: Vec<u64> = cluster
+            .told(node)
+            .iter()
+            .map(|committed| committed.0)
+            .collect();
         assert!(
             slots.windows(2).all(|pair| pair[1] == pair[0] + 1),
             "{slots:?}"
@@ -312,9 +316,9 @@ fn a_whole_group_may_be_replaced_in_one_step() {
     let learners = (4..=6).map(|node| MemberChange::AddLearner(member(node)));
     cluster.ask(leader, change(learners.collect()));
     cluster.run(SECOND / 2);
-    let come = (4..=6).map(|node| MemberChange::Promote(NodeId(node)));
-    let go = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
-    cluster.ask(leader, change(come.chain(go).collect()));
+    let promotions = (4..=6).map(|node| MemberChange::Promote(NodeId(node)));
+    let removals = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
+    cluster.ask(leader, change(promotions.chain(removals).collect()));
     cluster.run(SECOND / 2);
     assert_eq!(rejections(&cluster, leader), []);
     for node in 1..=3 {
@@ -337,7 +341,7 @@ fn a_whole_group_may_be_replaced_in_one_step() {
 #[test]
 fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
     let (mut cluster, leader) = settled(3, narrow());
-    let other = another(3, leader);
+    let other = other_node(3, leader);
     cluster.ask(other, change(vec![MemberChange::Remove(NodeId(leader))]));
     let hint = Some(NodeId(leader));
     assert_eq!(rejections(&cluster, other), [Reason::NotLeader { hint }]);
@@ -355,8 +359,8 @@ fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
     cluster.ask(leader, change(all.collect()));
     cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(9))]));
     let node = NodeId(9);
-    let wanted = [Reason::Impossible, Reason::TooFarBehind { node }];
-    assert_eq!(rejections(&cluster, leader)[1..], wanted);
+    let expected = [Reason::Impossible, Reason::TooFarBehind { node }];
+    assert_eq!(rejections(&cluster, leader)[1..], expected);
 }
 
 /// A leader has fewer than α slots in flight. Pending proposals get slots in order as the window
@@ -394,10 +398,10 @@ fn fewer_than_alpha_slots_are_in_flight() {
 #[test]
 fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     let (mut cluster, leader) = settled(3, narrow());
-    let behind = another(3, leader);
-    let third = 6 - leader - behind;
-    cluster.cut(leader, behind);
-    cluster.cut(third, behind);
+    let lagging = other_node(3, leader);
+    let third = 6 - leader - lagging;
+    cluster.cut(leader, lagging);
+    cluster.cut(third, lagging);
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);
     cluster.ask(leader, change(vec![MemberChange::AddLearner(member(4))]));
@@ -415,23 +419,26 @@ fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     };
     cluster.ask(leader, Request::SnapshotTaken(Box::new(manifest)));
     let disk = cluster.stop(leader);
-    let kept = disk.iter().rev().find_map(|record| match record {
+    let stored = disk.iter().rev().find_map(|record| match record {
         multipaxos::Record::Snapshot { manifest } => Some(manifest.clone()),
         _ => None,
     });
-    let manifest = kept.expect("it was kept");
+    let manifest = stored.expect("it was kept");
     assert!(manifest.members.learners.is_empty());
-    let (at, coming) = &manifest.coming[0];
-    assert_eq!((*at, coming.learners[0].node), (entry, NodeId(4)));
+    let (change_slot, upcoming) = &manifest.coming[0];
+    assert_eq!(
+        (*change_slot, upcoming.learners[0].node),
+        (entry, NodeId(4))
+    );
 
     let from = NodeId(leader);
     let received = Request::SnapshotReceived { from, manifest };
-    cluster.ask(behind, received);
-    assert_eq!(cluster.status(behind).members_entry, entry);
-    let disk = cluster.stop(behind);
-    cluster.start(behind, disk);
-    assert_eq!(cluster.status(behind).members_entry, entry);
-    assert_eq!(voters(&cluster, behind), [1, 2, 3]);
+    cluster.ask(lagging, received);
+    assert_eq!(cluster.status(lagging).members_entry, entry);
+    let disk = cluster.stop(lagging);
+    cluster.start(lagging, disk);
+    assert_eq!(cluster.status(lagging).members_entry, entry);
+    assert_eq!(voters(&cluster, lagging), [1, 2, 3]);
 }
 
 /// The leader dies between the entry and the slot where it takes effect. The next leader finds the
@@ -461,9 +468,9 @@ fn the_next_leader_finishes_a_change() {
 #[test]
 fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
     let (mut cluster, leader) = settled(3, narrow());
-    let late = another(3, leader);
-    let leaving = 6 - leader - late;
-    cluster.slow_down(leader, late, 20_000);
+    let lagging = other_node(3, leader);
+    let leaving = 6 - leader - lagging;
+    cluster.slow_down(leader, lagging, 20_000);
     for _ in 0..5 {
         cluster.propose(leader, &"x".repeat(5_000));
         cluster.run(SECOND / 200);
@@ -485,14 +492,14 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
     }
     let Index(entry) = cluster.status(leader).members_entry;
     let last = Index(entry + narrow().alpha - 1);
-    let known = cluster.status(late).chosen;
-    assert!(known >= last, "it has {known} of {last}");
+    let known_chosen = cluster.status(lagging).chosen;
+    assert!(known_chosen >= last, "it has {known_chosen} of {last}");
 }
 
 #[test]
 fn no_change_begins_during_a_leadership_transfer() {
     let (mut cluster, leader) = settled(3, narrow());
-    let target = another(3, leader);
+    let target = other_node(3, leader);
     cluster.stop(target);
     let (token, to) = (Token(8), Some(NodeId(target)));
     cluster.ask(leader, Request::TransferLeadership { token, to });
@@ -513,11 +520,11 @@ fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
         cluster.run(SECOND / 20);
     }
     let oldest = cluster.status(leader).chosen.0 - narrow().alpha;
-    for known in [oldest - 1, oldest] {
-        respond_to_heartbeat(&mut cluster, 4, leader, Index(known));
+    for known_chosen in [oldest - 1, oldest] {
+        respond_to_heartbeat(&mut cluster, 4, leader, Index(known_chosen));
         cluster.ask(leader, change(vec![MemberChange::Promote(NodeId(4))]));
-        let behind = Reason::TooFarBehind { node: NodeId(4) };
-        assert_eq!(rejections(&cluster, leader), [behind]);
+        let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
+        assert_eq!(rejections(&cluster, leader), [too_far_behind]);
     }
 }
 
@@ -526,7 +533,7 @@ fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
 fn a_follower_under_a_lease_redirects_a_request_for_its_own_leadership() {
     let lease = Some(narrow().heartbeat * 2);
     let (mut cluster, leader) = settled(3, Options { lease, ..narrow() });
-    let follower = another(3, leader);
+    let follower = other_node(3, leader);
     let (token, to) = (Token(7), Some(NodeId(follower)));
     cluster.ask(follower, Request::TransferLeadership { token, to });
     let hint = Some(NodeId(leader));

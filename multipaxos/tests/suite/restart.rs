@@ -44,8 +44,8 @@ fn applied(records: Vec<Record>) -> Vec<String> {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.stop(3);
     cluster.start(3, records);
-    let told = cluster.told(3).into_iter();
-    told.filter_map(|(_, command)| command).collect()
+    let committed = cluster.told(3).into_iter();
+    committed.filter_map(|(_, command)| command).collect()
 }
 
 /// To shorten the log, the snapshot's record was rewritten after the entries that follow it.
@@ -54,13 +54,13 @@ fn the_entries_after_a_snapshot_are_recovered_wherever_its_record_is() {
     let learned = Record::Learned {
         run: entry("chosen", ballot(2)),
     };
-    let again = [
+    let rewritten = [
         snapshot(),
         Record::Promised { ballot: ballot(2) },
         Record::Chosen { through: Index(2) },
     ];
     let (promise, ballot) = (Record::Promised { ballot: ballot(2) }, ballot(1));
-    let rest = [vec![promise, learned], again.to_vec()].concat();
+    let rest = [vec![promise, learned], rewritten.to_vec()].concat();
     assert_eq!(applied(rest.clone()), ["chosen"]);
     // The same slot holds an acceptance of an older ballot, which was never chosen.
     let run = entry("lost", ballot);
@@ -119,8 +119,8 @@ fn a_log_is_shortened_and_loses_nothing() {
         let disk = cluster.stop(third);
         cluster.start(third, disk.clone());
         cluster.input(third, Input::Reclaim(Lsn(disk.len() as u64 + 1)));
-        let news = cluster.told(third);
-        assert_eq!(news.last(), before.last());
+        let committed = cluster.told(third);
+        assert_eq!(committed.last(), before.last());
     }
 }
 
@@ -136,14 +136,14 @@ fn the_last_member_needs_no_former_one() {
     cluster.run(second);
     let leader = cluster.leaders()[0];
     let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
-    let gone = others
+    let removals = others
         .iter()
         .map(|node| MemberChange::Remove(NodeId(*node)));
     cluster.ask(
         leader,
         Request::ChangeMembers {
             token: consensus_core::Token(7),
-            changes: gone.collect(),
+            changes: removals.collect(),
         },
     );
     cluster.run(second);

@@ -25,34 +25,34 @@ const CLIENT: ClientId = ClientId(7);
 /// One node's application: how many events it has received, and the responses to its clients.
 struct Application {
     service: LogService<KeyValue>,
-    heard: usize,
-    answers: BTreeMap<u64, Answer>,
+    events_handled: usize,
+    responses: BTreeMap<u64, Answer>,
     snapshots: Vec<SnapshotOrder>,
 }
 
 /// Nodes 1 to 3, each with its application. Without elections they lead when asked to.
-struct Served {
+struct ServiceCluster {
     cluster: Cluster,
     applications: BTreeMap<u16, Application>,
     calls: u64,
 }
 
-impl Served {
+impl ServiceCluster {
     fn new(limits: Limits) -> Self {
         let options = Options {
             elections: false,
             ..Options::default()
         };
-        Self::with(options, limits)
+        Self::with_options(options, limits)
     }
 
-    fn with(options: Options, limits: Limits) -> Self {
+    fn with_options(options: Options, limits: Limits) -> Self {
         let application = |node| {
             let service = LogService::new(NodeId(node), KeyValue::default(), limits);
             let application = Application {
                 service,
-                heard: 0,
-                answers: BTreeMap::new(),
+                events_handled: 0,
+                responses: BTreeMap::new(),
                 snapshots: Vec::new(),
             };
             (node, application)
@@ -69,14 +69,14 @@ impl Served {
         let application = self.applications.get_mut(&node).expect("it runs");
         loop {
             let events: Vec<_> = self.cluster.events(node).cloned().collect();
-            for event in &events[application.heard..] {
+            for event in &events[application.events_handled..] {
                 application
                     .service
                     .event(Time::ZERO, event.clone(), &mut out);
             }
-            application.heard = events.len();
-            let answers = out.answers.drain(..).map(|(id, answer)| (id.0, answer));
-            application.answers.extend(answers);
+            application.events_handled = events.len();
+            let responses = out.answers.drain(..).map(|(id, response)| (id.0, response));
+            application.responses.extend(responses);
             application.snapshots.append(&mut out.snapshots);
             if out.requests.is_empty() {
                 return;
@@ -125,7 +125,7 @@ impl Served {
     }
 
     fn written(&self, node: u16, call: u64) -> Option<(u64, Version)> {
-        match self.applications[&node].answers.get(&call) {
+        match self.applications[&node].responses.get(&call) {
             Some(Answer::Done(bytes)) => match Outcome::decode(bytes.clone()) {
                 Ok(Outcome::Written { position, version }) => Some((position, version)),
                 _ => None,
@@ -140,7 +140,7 @@ impl Served {
 /// the first result.
 #[test]
 fn a_command_tried_again_at_the_next_leader_is_executed_once() {
-    let mut served = Served::new(Limits::default());
+    let mut served = ServiceCluster::new(Limits::default());
     served.lead(1);
     served.run(10 * MILLISECOND);
     served.call(1, 0, "");
@@ -158,8 +158,8 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
         before,
         "recovered, not chosen"
     );
-    let again = served.call(2, 1, "x");
-    assert_eq!(served.written(2, again), None);
+    let retry = served.call(2, 1, "x");
+    assert_eq!(served.written(2, retry), None);
     served.run(10 * MILLISECOND);
     assert_eq!(
         served.cluster.status(2).chosen,
@@ -168,7 +168,7 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
     );
     let first = (before.0 + 1, Version(1));
     assert_eq!(
-        served.written(2, again),
+        served.written(2, retry),
         Some(first),
         "where it took effect"
     );
@@ -188,7 +188,7 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
         snapshot_bytes: 60,
         ..Limits::default()
     };
-    let mut served = Served::new(limits);
+    let mut served = ServiceCluster::new(limits);
     served.lead(1);
     served.run(10 * MILLISECOND);
     served.call(1, 0, "");
@@ -200,13 +200,17 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
     }
     served.call(1, 4, "d");
     served.run(10 * MILLISECOND);
-    let at = served.applications[&2].service.applied();
+    let applied = served.applications[&2].service.applied();
     let orders = &mut served.applications.get_mut(&2).expect("it runs").snapshots;
     assert_eq!(orders.len(), 1, "another waits for this one");
     let Some(SnapshotOrder::Keep { manifest, chunks }) = orders.pop() else {
         panic!("{orders:?}");
     };
-    assert!(manifest.index < at, "{} was applied when it was read", at);
+    assert!(
+        manifest.index < applied,
+        "{} was applied when it was read",
+        applied
+    );
     let chunks: Vec<Bytes> = chunks.collect();
     let label = Index::take(&mut Decoder::new(chunks[0].clone())).expect("it begins with that");
     assert_eq!(label, manifest.index);
@@ -230,10 +234,10 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
             restored.event(Time::ZERO, event, &mut out);
         }
     }
-    let known = &served.applications[&2].service;
-    assert_eq!(restored.machine(), known.machine());
+    let service = &served.applications[&2].service;
+    assert_eq!(restored.machine(), service.machine());
     // State and sessions byte for byte.
-    assert!(restored.frozen().eq(known.frozen()));
+    assert!(restored.frozen().eq(service.frozen()));
 }
 
 /// The leader applies `change` to itself, and responds to its operator. It has stepped down by the
@@ -243,7 +247,7 @@ fn a_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
         alpha: 8,
         ..Options::default()
     };
-    let mut served = Served::with(options, Limits::default());
+    let mut served = ServiceCluster::with_options(options, Limits::default());
     served.run(1_000 * MILLISECOND);
     let leader = served.cluster.leaders()[0];
     let change = Manage::Change(vec![change(NodeId(leader))]);
@@ -253,8 +257,8 @@ fn a_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
     served.settle(leader, out);
     served.run(1_000 * MILLISECOND);
     assert_ne!(served.cluster.leaders(), [leader]);
-    let answer = served.applications[&leader].answers.get(&id.0);
-    assert!(matches!(answer, Some(Answer::Done(_))), "{answer:?}");
+    let response = served.applications[&leader].responses.get(&id.0);
+    assert!(matches!(response, Some(Answer::Done(_))), "{response:?}");
 }
 
 #[test]

@@ -97,7 +97,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         },
         _ => return Err(USAGE.into()),
     };
-    print(ask(&mut connect(&site).await?, &operation).await?)
+    print(execute(&mut connect(&site).await?, &operation).await?)
 }
 
 async fn connect(site: &ClusterDir) -> Result<Session, Box<dyn Error>> {
@@ -158,7 +158,7 @@ fn transaction(mut parts: &[&str]) -> Result<Operation, Box<dyn Error>> {
     })
 }
 
-async fn ask(session: &mut Session, operation: &Operation) -> Result<Outcome, Box<dyn Error>> {
+async fn execute(session: &mut Session, operation: &Operation) -> Result<Outcome, Box<dyn Error>> {
     let response = session.call(encode(operation)).await?;
     Ok(Outcome::decode(response)?)
 }
@@ -194,11 +194,11 @@ fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
         }
         Outcome::Differs { key, revision } => {
             let key = String::from_utf8_lossy(&key);
-            let is = match revision {
+            let state = match revision {
                 0 => "is not there".to_owned(),
                 _ => format!("is at revision {revision}"),
             };
-            return Err(format!("nothing is changed: `{key}` {is}").into());
+            return Err(format!("nothing is changed: `{key}` {state}").into());
         }
         Outcome::Forgotten { .. } => return Err("the requested changes were compacted".into()),
         Outcome::Malformed {} => return Err("the store cannot decode the request".into()),
@@ -212,7 +212,7 @@ async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>>
     let (prefix, mut after) = (bytes(prefix), None);
     loop {
         let prefix = prefix.clone();
-        let page = ask(session, &Operation::Page { prefix, after }).await?;
+        let page = execute(session, &Operation::Page { prefix, after }).await?;
         after = match &page {
             Outcome::Page {
                 entries,
@@ -233,7 +233,7 @@ async fn watch(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>
     let mut after = u64::MAX;
     loop {
         let prefix = bytes(prefix);
-        let outcome = ask(session, &Operation::Watch { prefix, after }).await?;
+        let outcome = execute(session, &Operation::Watch { prefix, after }).await?;
         if let Outcome::Changes { revision, .. } = outcome {
             if after == u64::MAX {
                 println!("watching from {revision}");

@@ -184,7 +184,7 @@ struct Entry {
 struct Lease {
     ttl: u64,
     /// Expiry time. It is [`NEVER`] until the first tick after the grant or renewal.
-    ends: u64,
+    expires_at: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -299,20 +299,20 @@ impl Store {
         let before = self.clock;
         self.clock.hear(tick);
         let now = self.now();
-        let mut ended = Vec::new();
+        let mut expired = Vec::new();
         for (id, lease) in &mut self.leases {
             // Ignore a tick from a former leader: it may predate a lease that has not started.
-            if lease.ends == NEVER && self.clock != before {
+            if lease.expires_at == NEVER && self.clock != before {
                 // Add one millisecond, because the clock rounds down. An overflow would crash every
                 // node, and again at each restart, because the command stays in the log.
-                lease.ends = now.saturating_add(lease.ttl).saturating_add(1);
+                lease.expires_at = now.saturating_add(lease.ttl).saturating_add(1);
             }
-            if lease.ends <= now && lease.ends < NEVER {
-                ended.push(*id);
+            if lease.expires_at <= now && lease.expires_at < NEVER {
+                expired.push(*id);
             }
         }
-        if !ended.is_empty() {
-            self.end(revision, &ended);
+        if !expired.is_empty() {
+            self.end(revision, &expired);
         }
         Outcome::Done { revision }
     }
@@ -321,9 +321,9 @@ impl Store {
     fn end(&mut self, revision: u64, leases: &[u64]) {
         let mut keys = Vec::new();
         for (key, entry) in &self.entries {
-            let ended = entry.lease.map(|lease| leases.binary_search(&lease));
-            if let Some(Ok(place)) = ended {
-                keys.push((place, key.clone()));
+            let lease_position = entry.lease.map(|lease| leases.binary_search(&lease));
+            if let Some(Ok(position)) = lease_position {
+                keys.push((position, key.clone()));
             }
         }
         // Every replica must report the same order to watches: by lease, then by key.
@@ -412,28 +412,28 @@ impl Store {
                 Outcome::Done { revision }
             }
             Operation::Grant { ttl } => {
-                let ends = NEVER;
-                self.leases.insert(revision, Lease { ttl, ends });
+                let expires_at = NEVER;
+                self.leases.insert(revision, Lease { ttl, expires_at });
                 Outcome::Lease { lease: revision }
             }
             Operation::KeepAlive { lease } => {
-                let Some(kept) = self.leases.get_mut(&lease) else {
+                let Some(entry) = self.leases.get_mut(&lease) else {
                     return Outcome::Missing {};
                 };
-                kept.ends = NEVER;
+                entry.expires_at = NEVER;
                 Outcome::Lease { lease }
             }
             Operation::EarlierGrant { ttl } => {
-                let ends = self.now().saturating_add(ttl);
-                self.leases.insert(revision, Lease { ttl, ends });
+                let expires_at = self.now().saturating_add(ttl);
+                self.leases.insert(revision, Lease { ttl, expires_at });
                 Outcome::Lease { lease: revision }
             }
             Operation::EarlierKeepAlive { lease } => {
                 let now = self.now();
-                let Some(kept) = self.leases.get_mut(&lease) else {
+                let Some(entry) = self.leases.get_mut(&lease) else {
                     return Outcome::Missing {};
                 };
-                kept.ends = now.saturating_add(kept.ttl);
+                entry.expires_at = now.saturating_add(entry.ttl);
                 Outcome::Lease { lease }
             }
             Operation::Tick { tick } => self.tick(revision, tick),
@@ -527,7 +527,7 @@ impl StateMachine for Store {
         let leases = leases.into_iter().map(|(id, lease)| Piece::Lease {
             id,
             ttl: lease.ttl,
-            ends: lease.ends,
+            ends: lease.expires_at,
         });
         let entries = entries.into_iter().map(|(key, entry)| Piece::Entry {
             key,
@@ -554,7 +554,13 @@ impl StateMachine for Store {
                     forgotten,
                 } => (self.clock, self.revision, self.forgotten) = (clock, revision, forgotten),
                 Piece::Lease { id, ttl, ends } => {
-                    self.leases.insert(id, Lease { ttl, ends });
+                    self.leases.insert(
+                        id,
+                        Lease {
+                            ttl,
+                            expires_at: ends,
+                        },
+                    );
                 }
                 Piece::Entry {
                     key,

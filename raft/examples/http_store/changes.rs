@@ -77,12 +77,12 @@ impl Changes {
             if permit.is_none() {
                 permit = Some(self.admit()?);
             }
-            let goes_on = tokio::select! {
+            let should_continue = tokio::select! {
                 applied = self.applied.wait_until_applied(seen.next()) => applied.is_some(),
                 _ = stopping.changed() => false,
                 () = sleep_until(until) => false,
             };
-            if !goes_on {
+            if !should_continue {
                 return Ok(entry);
             }
         }

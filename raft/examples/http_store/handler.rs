@@ -42,7 +42,11 @@ where
         ref method => {
             let text = format!("{method} is not supported\n");
             let rejected = response((StatusCode::METHOD_NOT_ALLOWED, text));
-            Ok(with(rejected, header::ALLOW, "GET, HEAD, PUT, DELETE"))
+            Ok(with_header(
+                rejected,
+                header::ALLOW,
+                "GET, HEAD, PUT, DELETE",
+            ))
         }
     };
     result.unwrap_or_else(response)
@@ -59,26 +63,26 @@ async fn read(
         let expected = "the only parameter is `after`, a version that was read before";
         version.ok_or_else(|| bad_request(expected))
     });
-    let found = match changes.read(group, &key(head), after.transpose()?).await {
-        Ok(found) => found,
+    let read_result = match changes.read(group, &key(head), after.transpose()?).await {
+        Ok(read_result) => read_result,
         Err(error) if error.is::<TooManyWaiters>() => {
             // Close the connection, or the client would keep its slot anyway.
             let busy = response(failure(&Method::GET, &error));
-            let busy = with(busy, header::CONNECTION, "close");
-            return Ok(with(busy, header::RETRY_AFTER, "1"));
+            let busy = with_header(busy, header::CONNECTION, "close");
+            return Ok(with_header(busy, header::RETRY_AFTER, "1"));
         }
         Err(error) => return Err(failure(&Method::GET, &error)),
     };
-    let result = match condition.check(found.version) {
+    let result = match condition.check(read_result.version) {
         // Preconditions do not apply to a request that fails without them (section 13.2.1).
-        _ if found.version == 0 => (StatusCode::NOT_FOUND, String::new()),
-        Ok(()) => (StatusCode::OK, found.value),
+        _ if read_result.version == 0 => (StatusCode::NOT_FOUND, String::new()),
+        Ok(()) => (StatusCode::OK, read_result.value),
         Err(Unmet::IfMatch) => precondition_failed(),
         Err(Unmet::IfNoneMatch) => (StatusCode::NOT_MODIFIED, String::new()),
     };
     // A cache that responded without revalidating would break linearizability.
-    let result = with(response(result), header::CACHE_CONTROL, "no-cache");
-    Ok(with_version(result, found.version))
+    let result = with_header(response(result), header::CACHE_CONTROL, "no-cache");
+    Ok(with_version(result, read_result.version))
 }
 
 async fn write<B>(group: &Group, head: &Parts, body: B) -> Result<Response<String>, Rejection>
@@ -88,9 +92,9 @@ where
     reject_unsupported(head)?;
     let condition = Condition::parse(&head.headers).map_err(bad_request)?;
     let value = receive(body).await.map_err(|error| {
-        let why = net_quic::explain(&*error);
+        let reason = net_quic::explain(&*error);
         bad_request(format!(
-            "send text of at most {VALUE_MAX} bytes within {BODY_TIMEOUT:?}: {why}"
+            "send text of at most {VALUE_MAX} bytes within {BODY_TIMEOUT:?}: {reason}"
         ))
     })?;
     if head.method == Method::DELETE && !value.is_empty() {
@@ -112,18 +116,24 @@ async fn execute(
     condition: &Condition,
 ) -> Result<Reply, Rejection> {
     loop {
-        let found = group.read(&Get { key: key(head) }).await;
-        let found = found.map_err(|error| failure(&Method::GET, &error.into()))?;
+        let read_result = group.read(&Get { key: key(head) }).await;
+        let read_result = read_result.map_err(|error| failure(&Method::GET, &error.into()))?;
         condition
-            .check(found.version)
+            .check(read_result.version)
             .map_err(|_| precondition_failed())?;
         // An old spelling that is deleted meanwhile must not come back beside the canonical one.
-        let is_old = found.key.as_ref().is_some_and(|key| *key != canonical(key));
+        let is_old = read_result
+            .key
+            .as_ref()
+            .is_some_and(|key| *key != canonical(key));
         let condition = match is_old {
             true => condition.clone().and_exists(),
             false => condition.clone(),
         };
-        let (key, value) = (found.key.unwrap_or_else(|| key(head)), value.to_owned());
+        let (key, value) = (
+            read_result.key.unwrap_or_else(|| key(head)),
+            value.to_owned(),
+        );
         let command = match head.method {
             Method::PUT => Command::Put {
                 key,
@@ -145,7 +155,7 @@ async fn execute(
 /// Ignoring it would overwrite a value that the client meant to keep.
 fn reject_unsupported(head: &Parts) -> Result<(), Rejection> {
     const REMEDY: &str = "for a conditional write, send If-Match or If-None-Match";
-    let has = |name: &str| head.headers.contains_key(name);
+    let has_header = |name: &str| head.headers.contains_key(name);
     if query(head).is_some() {
         return Err(bad_request(format!(
             "a write takes no parameters; {REMEDY}"
@@ -153,14 +163,14 @@ fn reject_unsupported(head: &Parts) -> Result<(), Rejection> {
     }
     // Values have no modification date. RFC 9110 would ignore this header, and lose an update.
     // `If-Match` supersedes it.
-    if has("if-unmodified-since") && !has("if-match") {
+    if has_header("if-unmodified-since") && !has_header("if-match") {
         return Err(bad_request(format!("values have no date; {REMEDY}")));
     }
-    if has("if") {
+    if has_header("if") {
         return Err(bad_request(format!("WebDAV is not supported; {REMEDY}")));
     }
     // Section 14.5: the part would replace the whole value.
-    if has("content-range") {
+    if has_header("content-range") {
         return Err(bad_request("send the whole value, without Content-Range"));
     }
     let mut encodings = head.headers.get_all(header::CONTENT_ENCODING).iter();
@@ -196,8 +206,8 @@ pub(super) fn failure(method: &Method, error: &Failure) -> (StatusCode, String) 
         None => false,
     };
     if has_changed_nothing {
-        let why = net_quic::explain(&**error);
-        return (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
+        let reason = net_quic::explain(&**error);
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
     }
     // A blind retry could undo another client's later write.
     let text = "the write may have been applied: read the key before you write it again\n";
@@ -217,11 +227,15 @@ fn response((status, text): (StatusCode, String)) -> Response<String> {
     let mut response = Response::new(text);
     *response.status_mut() = status;
     // Otherwise a browser guesses the type, and runs a value as a page or a script.
-    let response = with(response, header::CONTENT_TYPE, "text/plain; charset=utf-8");
-    with(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+    let response = with_header(response, header::CONTENT_TYPE, "text/plain; charset=utf-8");
+    with_header(response, header::X_CONTENT_TYPE_OPTIONS, "nosniff")
 }
 
-fn with(mut response: Response<String>, name: HeaderName, value: &'static str) -> Response<String> {
+fn with_header(
+    mut response: Response<String>,
+    name: HeaderName,
+    value: &'static str,
+) -> Response<String> {
     let value = HeaderValue::from_static(value);
     response.headers_mut().insert(name, value);
     response

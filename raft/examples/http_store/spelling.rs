@@ -45,7 +45,9 @@ impl Store {
         };
         let index = self.old_spellings.get_or_init(build);
         match index.range((key.clone(), String::new())..).next() {
-            Some((found, old)) if *found == key && !self.entries.contains_key(&key) => old.clone(),
+            Some((cached_key, old)) if *cached_key == key && !self.entries.contains_key(&key) => {
+                old.clone()
+            }
             _ => key,
         }
     }

@@ -19,13 +19,13 @@ use tokio::{
 fn write_with_unknown_outcome_is_not_reported_as_not_executed() {
     let status = |method, error: TypedCallError| failure(&method, &error.into()).0.as_u16();
     let expired = || SessionError::Refused(Refusal::SessionExpired).into();
-    let perhaps: [TypedCallError; 4] = [
+    let ambiguous_errors: [TypedCallError; 4] = [
         SessionError::Unknown.into(),
         SessionError::AnswerTooLong { size: 2, limit: 1 }.into(),
         TypedError::ReplyLost("no such date".into()).into(),
         expired(),
     ];
-    for error in perhaps {
+    for error in ambiguous_errors {
         assert_eq!(status(Method::PUT, error), 504);
     }
     let busy = SessionError::Refused(Refusal::Busy).into();
@@ -66,16 +66,19 @@ fn command_with_a_field_from_a_later_version_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
-    let (near, mut far) = duplex(10);
-    let response = tokio::spawn(async move { Sending::new(near).write_all(&[0; 100]).await });
+    let (server_end, mut client_end) = duplex(10);
+    let response = tokio::spawn(async move { Sending::new(server_end).write_all(&[0; 100]).await });
     for _ in 0..8 {
         yield_now().await;
         advance(Duration::from_secs(29)).await;
-        let taken = far.read(&mut [0; 10]).await;
-        assert_eq!(taken.expect("it is open"), 10);
+        let bytes_read = client_end.read(&mut [0; 10]).await;
+        assert_eq!(bytes_read.expect("it is open"), 10);
     }
     let given_up = response.await.expect("it has not panicked");
-    assert_eq!(given_up.map_err(|why| why.kind()), Err(ErrorKind::TimedOut));
+    assert_eq!(
+        given_up.map_err(|error| error.kind()),
+        Err(ErrorKind::TimedOut)
+    );
 }
 
 async fn put(group: &Group, value: &str) {

@@ -54,10 +54,10 @@ impl SnapshotKeeper for Keeper {
         self.0.runtime.spawn(async move {
             let id = manifest.id;
             // The outer error is a panic in the application, which produces the chunks.
-            let kept = spawn_blocking(move || writer.store.keep(&manifest, chunks)).await;
-            let kept = kept.map_err(Failure::from).and_then(|kept| Ok(kept?));
+            let stored = spawn_blocking(move || writer.store.keep(&manifest, chunks)).await;
+            let stored = stored.map_err(Failure::from).and_then(|stored| Ok(stored?));
             // The service takes no further snapshot until it has one of these two reports.
-            transfers.reports.tell(match kept {
+            transfers.reports.tell(match stored {
                 Ok(manifest) => SnapshotReport::Kept(manifest),
                 Err(error) => {
                     tracing::warn!("cannot store a snapshot: {error}");

@@ -17,10 +17,10 @@ const LINE: &str = "deliver all";
 #[test]
 fn a_lone_command_costs_three_messages_a_follower() {
     for n in [3, 5, 7] {
-        let story = format!("nodes {n}\nelect a\ndeliver all\npropose a X\nrun 1ms");
-        let transcript = play(&story);
+        let script = format!("nodes {n}\nelect a\ndeliver all\npropose a X\nrun 1ms");
+        let transcript = play(&script);
         let (before, written) = bill(&transcript, "propose a X");
-        let (after, elsewhere) = bill(&transcript, "run 1ms");
+        let (after, remote_writes) = bill(&transcript, "run 1ms");
         let followers = n - 1;
         let expected = [
             ("Append", followers),
@@ -28,7 +28,7 @@ fn a_lone_command_costs_three_messages_a_follower() {
             ("Commit", followers),
         ];
         assert_eq!(counted(&[before, after].concat()), expected.into());
-        assert_eq!((written, elsewhere), (1, followers));
+        assert_eq!((written, remote_writes), (1, followers));
     }
 }
 
@@ -37,8 +37,8 @@ fn a_lone_command_costs_three_messages_a_follower() {
 fn a_loaded_pipeline_costs_two_messages_a_follower() {
     // Ten commands are in flight before the first response.
     let proposals: String = (0..10).map(|i| format!("propose a X{i}\n")).collect();
-    let story = format!("nodes 3\nelect a\ndeliver all\n{proposals}{LINE}\nexpect told X9 at b");
-    let transcript = play(&story);
+    let script = format!("nodes 3\nelect a\ndeliver all\n{proposals}{LINE}\nexpect told X9 at b");
+    let transcript = play(&script);
     let appends: usize = (0..10)
         .map(|i| bill(&transcript, &format!("propose a X{i}")).0.len())
         .sum();
@@ -52,8 +52,8 @@ fn a_loaded_pipeline_costs_two_messages_a_follower() {
 fn an_election_costs_two_messages_a_peer_and_with_pre_vote_four() {
     for n in [3, 5, 7] {
         for (pre_vote, kinds) in [("off", 2), ("on", 4)] {
-            let story = format!("nodes {n} pre_vote={pre_vote}\n{}{LINE}", timeout('a'));
-            let transcript = play(&story);
+            let script = format!("nodes {n} pre_vote={pre_vote}\n{}{LINE}", timeout('a'));
+            let transcript = play(&script);
             let (mut sent, _) = bill(&transcript, "tick Election at a");
             sent.extend(bill(&transcript, LINE).0);
             let votes = |kind: &&&str| ["RequestVote", "Vote"].contains(kind);
@@ -70,13 +70,13 @@ fn an_election_costs_two_messages_a_peer_and_with_pre_vote_four() {
 #[test]
 fn a_read_costs_two_messages_a_follower_and_no_write() {
     for n in [3, 5, 7] {
-        let story =
+        let script =
             format!("nodes {n}\nelect a\ndeliver all\nread a\nrun 1ms\nexpect answered at a");
-        let transcript = play(&story);
-        let (asked, written) = bill(&transcript, "read a");
-        let (answered, elsewhere) = bill(&transcript, "run 1ms");
+        let transcript = play(&script);
+        let (requests, written) = bill(&transcript, "read a");
+        let (responses, remote_writes) = bill(&transcript, "run 1ms");
         let expected = [("Heard", n - 1), ("Heartbeat", n - 1)];
-        assert_eq!(counted(&[asked, answered].concat()), expected.into());
-        assert_eq!(written + elsewhere, 0);
+        assert_eq!(counted(&[requests, responses].concat()), expected.into());
+        assert_eq!(written + remote_writes, 0);
     }
 }

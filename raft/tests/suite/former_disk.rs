@@ -40,15 +40,15 @@ fn appends(node: &mut Node, peer: u16) -> Vec<Index> {
     appends.collect()
 }
 
-/// The new disk is empty, and lacks the entry `asked`.
-fn rejects(node: &mut Node, peer: u16, asked: u64) {
-    let refusal = Message::Conflict {
+/// The new disk is empty, and lacks the entry `rejected_index`.
+fn rejects(node: &mut Node, peer: u16, rejected_index: u64) {
+    let conflict = Message::Conflict {
         term: 1,
-        asked: Index(asked),
+        asked: Index(rejected_index),
         hint: Index::ZERO,
         hint_term: 0,
     };
-    node.receive(peer, refusal);
+    node.receive(peer, conflict);
 }
 
 /// The old disk's last response, which acknowledges the first five entries, arrives late.

@@ -9,7 +9,7 @@ use raft::Config;
 
 #[test]
 fn a_leader_that_may_send_nothing_is_rejected() {
-    let nothing = [
+    let zero_limits = [
         Config {
             inflight_appends_max: 0,
             ..config(1, 3)
@@ -19,7 +19,7 @@ fn a_leader_that_may_send_nothing_is_rejected() {
             ..config(1, 3)
         },
     ];
-    for (config, name) in nothing.iter().zip(["appends", "bytes"]) {
+    for (config, name) in zero_limits.iter().zip(["appends", "bytes"]) {
         let error = config.validate().expect_err("no entry would be committed");
         let text = format!("inflight_{name}_max is 0, so that followers would get no entries");
         assert!(error.to_string().starts_with(&text), "{error}");

@@ -44,7 +44,7 @@ enum Bug {
 }
 
 impl Store {
-    fn with(bug: Bug) -> Self {
+    fn with_bug(bug: Bug) -> Self {
         Self {
             bug: Some(bug),
             ..Self::default()
@@ -125,11 +125,11 @@ impl StateMachine for Store {
 }
 
 /// Writes, and one read in four.
-fn command(chance: &mut Chance) -> Vec<u8> {
-    let key = chance.below(12);
-    match chance.below(4) {
+fn command(rng: &mut Chance) -> Vec<u8> {
+    let key = rng.below(12);
+    match rng.below(4) {
         0 => format!("{key}").into(),
-        _ => format!("{key}={}", chance.below(1_000)).into(),
+        _ => format!("{key}={}", rng.below(1_000)).into(),
     }
 }
 
@@ -151,23 +151,23 @@ fn a_correct_state_machine_passes_a_thousand_seeds() {
 
 #[test]
 fn a_state_that_others_can_read_passes_as_it_does_alone() {
-    let alone = run_machine::<Raft, Store>(0..20, command);
+    let single_threaded = run_machine::<Raft, Store>(0..20, command);
     let shared = run_machine::<Raft, Shared<Store>>(0..20, command);
-    assert_eq!(shared.checks, alone.checks);
+    assert_eq!(shared.checks, single_threaded.checks);
 }
 
 /// The first of `seeds` that finds the bug, and its report.
-fn found(bug: Bug, seeds: u64) -> (u64, String) {
-    let test = MachineTest::new(move |_| Store::with(bug), command);
-    let found = (0..seeds).find_map(|seed| Some((seed, test.run::<Raft>(seed).violation?)));
-    let (seed, violation) = found.unwrap_or_else(|| panic!("{bug:?} survives {seeds} seeds"));
+fn first_failure(bug: Bug, seeds: u64) -> (u64, String) {
+    let test = MachineTest::new(move |_| Store::with_bug(bug), command);
+    let violation = (0..seeds).find_map(|seed| Some((seed, test.run::<Raft>(seed).violation?)));
+    let (seed, violation) = violation.unwrap_or_else(|| panic!("{bug:?} survives {seeds} seeds"));
     println!("{bug:?}, seed {seed}: {violation}");
     (seed, violation.to_string())
 }
 
 #[test]
 fn a_snapshot_that_drops_an_entry_is_found_within_five_seeds() {
-    let (_, text) = found(Bug::SnapshotDropsAnEntry, 5);
+    let (_, text) = first_failure(Bug::SnapshotDropsAnEntry, 5);
     assert!(
         text.starts_with("snapshots restore the state: node "),
         "{text}"
@@ -178,7 +178,7 @@ fn a_snapshot_that_drops_an_entry_is_found_within_five_seeds() {
 /// States are compared through their snapshots, so only a later result shows the bug.
 #[test]
 fn state_missing_from_every_snapshot_is_found_within_five_seeds() {
-    let (_, text) = found(Bug::SnapshotDropsACounter, 5);
+    let (_, text) = first_failure(Bug::SnapshotDropsACounter, 5);
     assert!(text.contains("the result of entry "), "{text}");
     // Otherwise the message would point users to `apply`.
     assert!(text.contains("snapshot"), "{text}");
@@ -187,19 +187,19 @@ fn state_missing_from_every_snapshot_is_found_within_five_seeds() {
 #[test]
 fn a_command_that_depends_on_hash_order_is_found_within_five_seeds() {
     // Whichever differs first: another node, or a copy of its own.
-    let (_, text) = found(Bug::HashOrder, 5);
+    let (_, text) = first_failure(Bug::HashOrder, 5);
     assert!(text.contains("entry ") && text.contains(" node "), "{text}");
 }
 
 /// This is harmless if nothing depends on the order, so the message names the remedy.
 #[test]
 fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_text() {
-    let (_, text) = found(Bug::HashOrderInSnapshots, 5);
+    let (_, text) = first_failure(Bug::HashOrderInSnapshots, 5);
     assert!(
         text.contains("`BTreeMap`") && text.contains("`MachineTest::shown_by`"),
         "{text}"
     );
-    let test = MachineTest::new(|_| Store::with(Bug::HashOrderInSnapshots), command);
+    let test = MachineTest::new(|_| Store::with_bug(Bug::HashOrderInSnapshots), command);
     let sum = test
         .shown_by(|store| format!("{:?}", store.words))
         .hold::<Raft>(0..20);
@@ -212,24 +212,24 @@ fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_te
 fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
     let runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = { runtime }.build().unwrap();
-    let alone = found(Bug::PanicsAtQueries, 5);
+    let single_threaded = first_failure(Bug::PanicsAtQueries, 5);
     let _inside = runtime.enter();
-    let inside = found(Bug::PanicsAtQueries, 5);
-    assert!(inside.1.starts_with("panic: node "), "{}", inside.1);
+    let in_runtime = first_failure(Bug::PanicsAtQueries, 5);
+    assert!(in_runtime.1.starts_with("panic: node "), "{}", in_runtime.1);
     assert!(
-        inside.1.contains("the planted bug is triggered"),
+        in_runtime.1.contains("the planted bug is triggered"),
         "{}",
-        inside.1
+        in_runtime.1
     );
-    assert_eq!(inside, alone);
+    assert_eq!(in_runtime, single_threaded);
 }
 
 /// Counts how often each word was written. Its snapshots are not frozen: they share the words, which change while they
 /// are read.
 #[derive(Default)]
-struct Live(Arc<Mutex<BTreeMap<String, u64>>>);
+struct UnfrozenCounts(Arc<Mutex<BTreeMap<String, u64>>>);
 
-impl StateMachine for Live {
+impl StateMachine for UnfrozenCounts {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
         let word = str::from_utf8(command).unwrap().to_owned();
         let mut words = self.0.lock().unwrap();
@@ -266,11 +266,11 @@ impl StateMachine for Live {
 #[test]
 fn a_snapshot_that_changes_while_it_is_read_is_found_within_ten_seeds() {
     let test = MachineTest::new(
-        |_| Live::default(),
-        |chance| format!("word {}", chance.below(12)).into(),
+        |_| UnfrozenCounts::default(),
+        |rng| format!("word {}", rng.below(12)).into(),
     );
-    let found = (0..10).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 10 seeds");
+    let violation = (0..10).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 10 seeds");
     println!("{violation}");
     assert!(violation.property.contains("state"), "{violation}");
 }
@@ -304,16 +304,16 @@ impl StateMachine for Directory {
 
 #[test]
 fn a_query_for_the_leader_is_served_as_at_a_real_node() {
-    let sum = run_machine::<Raft, Directory>(0..20, |chance| match chance.below(3) {
+    let sum = run_machine::<Raft, Directory>(0..20, |rng| match rng.below(3) {
         0 => WHO_LEADS.into(),
-        _ => format!("{}=1", chance.below(12)).into(),
+        _ => format!("{}=1", rng.below(12)).into(),
     });
     assert!(sum.checks["replicas have the same state"] > 100);
 }
 
 #[test]
 fn a_failure_names_the_seed_and_the_smallest_run() {
-    let test = MachineTest::new(|_| Store::with(Bug::SnapshotDropsAnEntry), command);
+    let test = MachineTest::new(|_| Store::with_bug(Bug::SnapshotDropsAnEntry), command);
     let test = test.shown_by(|store| format!("{:?}", store.words));
     let failed = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..5)));
     let text = *failed.unwrap_err().downcast::<String>().unwrap();

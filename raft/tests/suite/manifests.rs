@@ -18,8 +18,8 @@ fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
     node.snapshot(Index(2), Epoch::of_term(7));
     let before = node.protocol.status();
     assert_eq!((before.base, before.last), (Index(2), Index(4)));
-    let again = Node::start(config(1, 1), node.disk).expect("a legal disk");
-    assert_eq!(again.protocol.status().last, before.last);
+    let restarted = Node::start(config(1, 1), node.disk).expect("a legal disk");
+    assert_eq!(restarted.protocol.status().last, before.last);
 }
 
 #[test]

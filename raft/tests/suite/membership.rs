@@ -130,7 +130,7 @@ fn a_removed_voter_campaigns_until_it_knows_its_removal_as_committed() {
 
 #[test]
 fn only_a_candidate_that_lacks_a_committed_removal_is_told_of_it() {
-    let tells = |mut node: Node, last: u64| {
+    let reports_removal = |mut node: Node, last: u64| {
         let request = Message::RequestVote {
             term: 2,
             last: Index(last),
@@ -141,14 +141,14 @@ fn only_a_candidate_that_lacks_a_committed_removal_is_told_of_it() {
         node.receive(3, request);
         let sent = node.take_sent();
         sent.iter()
-            .any(|it| matches!(it.1, Message::Removed { .. }))
+            .any(|envelope| matches!(envelope.1, Message::Removed { .. }))
     };
-    assert!(tells(after_removal(1, true), 0));
-    assert!(!tells(after_removal(1, true), 1));
-    assert!(!tells(after_removal(1, false), 0));
+    assert!(reports_removal(after_removal(1, true), 0));
+    assert!(!reports_removal(after_removal(1, true), 1));
+    assert!(!reports_removal(after_removal(1, false), 0));
     // The initial membership has removed no node.
     let mut group = Group::led(2);
-    assert!(!tells(group.0.remove(1), 0));
+    assert!(!reports_removal(group.0.remove(1), 0));
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn plain() -> Options {
     }
 }
 
-fn told(state: &State<Raft>, command: &[u8]) -> bool {
+fn has_committed(state: &State<Raft>, command: &[u8]) -> bool {
     state.told().any(|(_, event)| match event {
         Event::Committed(run) => run.iter().any(|entry| entry == command),
         _ => false,
@@ -52,8 +52,8 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
     world
         .remember(|event| matches!(event, Event::Committed(_)))
         .always("validity", only_proposals_are_appended)
-        .sometimes("x is committed", |state| told(state, b"x"))
-        .sometimes("y is committed", |state| told(state, b"y"))
+        .sometimes("x is committed", |state| has_committed(state, b"x"))
+        .sometimes("y is committed", |state| has_committed(state, b"y"))
         .explore()
 }
 
@@ -70,10 +70,10 @@ const NARROW: Bounds = Bounds {
 #[test]
 fn two_candidates_agree() {
     let requests = [vec![propose(b"x")], vec![propose(b"y")]];
-    let found = explore(&plain(), NARROW, &requests);
-    eprintln!("two candidates: {found}");
-    assert!(found.exhausted && found.unreached.is_empty(), "{found}");
-    assert!(found.states > 10_000, "{found}");
+    let report = explore(&plain(), NARROW, &requests);
+    eprintln!("two candidates: {report}");
+    assert!(report.exhausted && report.unreached.is_empty(), "{report}");
+    assert!(report.states > 10_000, "{report}");
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn one_leader_and_a_crash() {
         ..NARROW
     };
     let requests = [vec![propose(b"x"), propose(b"y")]];
-    let found = explore(&plain(), bounds, &requests);
-    eprintln!("one leader, one crash: {found}");
-    assert!(found.exhausted && found.unreached.is_empty(), "{found}");
-    assert!(found.states > 1_000, "{found}");
+    let report = explore(&plain(), bounds, &requests);
+    eprintln!("one leader, one crash: {report}");
+    assert!(report.exhausted && report.unreached.is_empty(), "{report}");
+    assert!(report.states > 1_000, "{report}");
 }
 
 /// Node 2 reads at any point of an election and of the first commit.
@@ -179,14 +179,14 @@ mod planted {
     use raft::PlantedBug;
 
     #[track_caller]
-    fn finds(fault: PlantedBug, bounds: Bounds, requests: &[Vec<Request>]) {
+    fn assert_bug_found(fault: PlantedBug, bounds: Bounds, requests: &[Vec<Request>]) {
         let options = Options {
             fault: Some(fault),
             ..plain()
         };
-        let found = explore(&options, bounds, requests);
-        eprintln!("{fault:?}: {found}");
-        assert!(found.counterexample.is_some(), "{fault:?}: {found}");
+        let report = explore(&options, bounds, requests);
+        eprintln!("{fault:?}: {report}");
+        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
     #[test]
@@ -196,6 +196,6 @@ mod planted {
             alarms: 2,
             ..NARROW
         };
-        finds(PlantedBug::OwnAckBeforeSync, bounds, &[vec![propose(b"x")]]);
+        assert_bug_found(PlantedBug::OwnAckBeforeSync, bounds, &[vec![propose(b"x")]]);
     }
 }

@@ -9,7 +9,7 @@ use raft::{Message, Raft};
 
 #[test]
 fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
-    for (voters, answers) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
+    for (voters, responses) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
         let mut group = Group::led(voters);
         let node = group.node(1);
         let (last, _) = node.disk.last_key_value().expect("it has voted");
@@ -23,7 +23,7 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
         let (token, commands) = (None, Commands::one(b"x"));
         let propose = Request::Propose { token, commands };
         batch(&mut raft, Input::Request(propose));
-        for peer in 0..answers {
+        for peer in 0..responses {
             assert!(!raft.needs_disk(), "{peer} of {voters} have responded");
             let (term, matched) = (1, Index(2));
             let message = Message::Appended { term, matched };
@@ -31,7 +31,7 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
             let committed = batch(&mut raft, Input::Receive { from, message });
             assert_eq!(committed, Index(1));
         }
-        assert!(raft.needs_disk(), "{answers} of {voters} have responded");
+        assert!(raft.needs_disk(), "{responses} of {voters} have responded");
         let committed = batch(&mut raft, Input::Durable(last.next()));
         assert_eq!(committed, Index(2));
     }

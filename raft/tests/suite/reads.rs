@@ -125,12 +125,12 @@ fn the_sender_of_a_request_counts_once_among_five_voters() {
     assert_eq!(served_after(leader, 2, REQUEST), [0; 0]);
     assert_eq!(served_after(leader, 3, REQUEST), [0; 0]);
     // The leader caps the round at its latest.
-    let heard = Message::Heard {
+    let response = Message::Heard {
         term: 1,
         round: 1_000,
     };
-    assert_eq!(served_after(leader, 2, heard.clone()), [3]);
-    assert_eq!(served_after(leader, 4, heard), [2]);
+    assert_eq!(served_after(leader, 2, response.clone()), [3]);
+    assert_eq!(served_after(leader, 4, response), [2]);
 }
 
 #[test]

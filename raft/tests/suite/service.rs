@@ -32,8 +32,8 @@ impl Node {
 
     fn version(&self) -> u64 {
         let query = kv::encode(&get());
-        let found = self.service.machine().read(self.service.applied(), &query);
-        match outcome(found) {
+        let result = self.service.machine().read(self.service.applied(), &query);
+        match outcome(result) {
             Outcome::Value { version, .. } => version.0,
             other => panic!("{other:?}"),
         }
@@ -108,25 +108,31 @@ fn put(value: &'static str) -> Bytes {
 /// RF-87: a call that a client retries after a restore from a snapshot is not executed again.
 #[test]
 fn rf87_sessions_are_in_the_snapshot() {
-    let mut one = Node::new(1, Limits::default());
-    one.call(0, Bytes::new());
-    let opening = one.proposed();
-    one.committed(opening);
-    one.call(1, put("first"));
-    let first = one.proposed();
-    one.committed(first.clone());
-    assert_eq!(one.version(), 1);
+    let mut first_node = Node::new(1, Limits::default());
+    first_node.call(0, Bytes::new());
+    let opening = first_node.proposed();
+    first_node.committed(opening);
+    first_node.call(1, put("first"));
+    let first = first_node.proposed();
+    first_node.committed(first.clone());
+    assert_eq!(first_node.version(), 1);
 
-    let mut two = Node::new(2, Limits::default());
-    let restored = two.service.restore(one.service.frozen(), &mut two.out);
+    let mut second_node = Node::new(2, Limits::default());
+    let restored = second_node
+        .service
+        .restore(first_node.service.frozen(), &mut second_node.out);
     assert_eq!(restored, Ok(()));
-    assert_eq!(two.service.applied(), Index(2));
-    two.committed(first.clone());
-    assert_eq!(two.version(), 1, "an old duplicate was executed again");
-    one.call(2, put("second"));
-    let second = one.proposed();
-    two.committed(second);
-    assert_eq!(two.version(), 2);
+    assert_eq!(second_node.service.applied(), Index(2));
+    second_node.committed(first.clone());
+    assert_eq!(
+        second_node.version(),
+        1,
+        "an old duplicate was executed again"
+    );
+    first_node.call(2, put("second"));
+    let second = first_node.proposed();
+    second_node.committed(second);
+    assert_eq!(second_node.version(), 2);
 
     // Without the sessions it would be executed again, or rejected for lack of a session.
     let mut none = Node::new(3, Limits::default());
@@ -167,14 +173,14 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
     });
     assert!(follower.out.answers.is_empty(), "it has not applied so far");
     follower.committed(write);
-    let (answered, Answer::Done(found)) = follower.out.answers.remove(0) else {
+    let (call_id, Answer::Done(result)) = follower.out.answers.remove(0) else {
         panic!("refused");
     };
-    assert_eq!(answered, read);
-    let found = outcome(found);
+    assert_eq!(call_id, read);
+    let result = outcome(result);
     assert!(
-        matches!(&found, Outcome::Value { value, .. } if value == "seen"),
-        "{found:?}"
+        matches!(&result, Outcome::Value { value, .. } if value == "seen"),
+        "{result:?}"
     );
 
     // Only the leader accepts writes.
@@ -223,21 +229,21 @@ fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
         ..Limits::default()
     };
     let mut node = Node::new(1, limits);
-    let led = |leader, term| Event::LeaderChanged {
+    let leader_changed = |leader, term| Event::LeaderChanged {
         leader,
         epoch: Epoch::of_term(term),
     };
-    node.told(led(Some(NodeId(1)), 1));
+    node.told(leader_changed(Some(NodeId(1)), 1));
     node.call(0, Bytes::new());
     let busy = node.call(1, put("more"));
-    node.told(led(None, 2));
-    let late = node.call(1, put("more"));
+    node.told(leader_changed(None, 2));
+    let late_call = node.call(1, put("more"));
     let rejected = |refusal| Answer::Refused(refusal);
     assert_eq!(
         node.out.answers,
         [
             (busy, rejected(Refusal::Busy)),
-            (late, rejected(Refusal::NotLeader(None)))
+            (late_call, rejected(Refusal::NotLeader(None)))
         ]
     );
 }
@@ -263,8 +269,8 @@ fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
         let Some(SnapshotOrder::Keep { manifest, .. }) = node.out.snapshots.pop() else {
             panic!("none was ordered");
         };
-        let kept = SnapshotReport::Kept(manifest);
-        node.service.snapshot(Time::ZERO, kept, &mut node.out);
+        let report = SnapshotReport::Kept(manifest);
+        node.service.snapshot(Time::ZERO, report, &mut node.out);
         assert_eq!(node.out.snapshots.len(), follow);
     }
 }

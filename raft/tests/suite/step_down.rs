@@ -35,8 +35,8 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         }
         let (peer, id) = (old, SnapshotId(1));
         let moved = Request::SnapshotProgress { peer, id, bytes };
-        let place = usize::from(others[0].0) - 1;
-        let input = world.input(place, Input::Request(moved));
+        let node_index = usize::from(others[0].0) - 1;
+        let input = world.input(node_index, Input::Request(moved));
         input.expect("no violation");
         let new = leader(&world, others[0]);
         if new.is_some_and(|new| new != old) && new == leader(&world, others[1]) {

@@ -12,9 +12,9 @@ use raft::{Message, Record, Role, Timer};
 /// A log whose entries have these terms.
 fn log(terms: &[u64]) -> Vec<Record> {
     let mut previous = 0;
-    let entry = |(at, term): (usize, &u64)| {
+    let entry = |(position, term): (usize, &u64)| {
         let place = Place {
-            first: Index(at as u64 + 1),
+            first: Index(position as u64 + 1),
             epoch: Epoch::of_term(*term),
             previous: Epoch::of_term(std::mem::replace(&mut previous, *term)),
             kind: EntryKind::Command,
@@ -55,14 +55,14 @@ fn rf08_the_last_term_decides_then_the_length() {
                     std::cmp::Ordering::Equal => last >= voter_last,
                     std::cmp::Ordering::Greater => true,
                 };
-                let given = voter.take_sent().iter().any(|(to, message)| {
+                let is_granted = voter.take_sent().iter().any(|(to, message)| {
                     *to == NodeId(2) && matches!(message, Message::Vote { granted: true, .. })
                 });
                 assert_eq!(
-                    given, fits,
+                    is_granted, fits,
                     "[{last}:{term}] asks [{voter_last}:{voter_term}]"
                 );
-                granted += u32::from(given);
+                granted += u32::from(is_granted);
             }
         }
     }
@@ -72,7 +72,7 @@ fn rf08_the_last_term_decides_then_the_length() {
 }
 
 /// Three nodes, of which the first leads term 1 and has committed its first entry.
-fn led(tune: impl Fn(&mut raft::Config)) -> Group {
+fn group_with_leader(tune: impl Fn(&mut raft::Config)) -> Group {
     let node = |id| {
         let mut config = config(id, 3);
         tune(&mut config);
@@ -175,7 +175,7 @@ fn of_a_higher_term() -> Vec<Message> {
 #[test]
 fn rf34_every_message_of_a_higher_term_ends_leadership() {
     for message in of_a_higher_term() {
-        let mut group = led(|config| config.lease_percent = Some(50));
+        let mut group = group_with_leader(|config| config.lease_percent = Some(50));
         let leader = group.node(1);
         // Under its lease it serves the read immediately.
         let token = Token(1);
@@ -184,8 +184,8 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
         let leader = group.node(1);
         leader.events.clear();
         leader.batch([Input::Request(Request::Read { token })]);
-        let answered = |event: &Event| matches!(event, Event::ReadReady { .. });
-        assert!(leader.events.iter().any(answered), "no lease to lose");
+        let is_read_ready = |event: &Event| matches!(event, Event::ReadReady { .. });
+        assert!(leader.events.iter().any(is_read_ready), "no lease to lose");
 
         leader.events.clear();
         leader.batch([
@@ -202,7 +202,7 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
         let (role, term) = role_and_term(leader);
         assert_ne!(role, Role::Leader, "{message:?}");
         assert!(term >= 2, "{message:?}");
-        assert!(!leader.events.iter().any(answered), "{message:?}");
+        assert!(!leader.events.iter().any(is_read_ready), "{message:?}");
         let rejected = leader.events.iter().any(|event| {
             let token = Some(Token(3));
             matches!(event, Event::Rejected { token: t, reason: Reason::NotLeader { .. } } if *t == token)
@@ -236,17 +236,17 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
         for second in (0..4).filter(|i| *i != first) {
             for third in (0..4).filter(|i| ![first, second].contains(i)) {
                 let fourth = 6 - first - second - third;
-                let mut group = led(|_| {});
+                let mut group = group_with_leader(|_| {});
                 let inputs = inputs();
                 let leader = group.node(1);
                 leader.batch([first, second, third, fourth].map(|i| inputs[i].clone()));
                 assert_eq!(role_and_term(leader), (Role::Follower, 2));
                 for (_, message) in leader.take_sent() {
-                    let leads = matches!(
+                    let is_leader_message = matches!(
                         message,
                         Message::Append { .. } | Message::Heartbeat { .. } | Message::Commit { .. }
                     );
-                    assert!(!leads || message.term() == 1, "{message:?}");
+                    assert!(!is_leader_message || message.term() == 1, "{message:?}");
                 }
                 orders += 1;
             }
@@ -270,20 +270,20 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
     group.settle(|from, message| {
         rejections += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
     });
-    let told = |node: &Node| -> Vec<(Index, Vec<u8>)> {
+    let committed = |node: &Node| -> Vec<(Index, Vec<u8>)> {
         let runs = node.events.iter().filter_map(|event| match event {
             Event::Committed(run) => Some(run),
             _ => None,
         });
         let entries = runs.flat_map(|run| {
-            let places = run.first().0..;
-            places
+            let indexes = run.first().0..;
+            indexes
                 .zip(run.iter())
-                .map(|(at, entry)| (Index(at), entry.to_vec()))
+                .map(|(position, entry)| (Index(position), entry.to_vec()))
         });
         entries.collect()
     };
-    let [one, two, three] = [0, 1, 2].map(|place| told(&group.0[place]));
+    let [one, two, three] = [0, 1, 2].map(|node_index| committed(&group.0[node_index]));
     assert_eq!(one.len(), leader.len() + 1, "{leader:?} over {follower:?}");
     assert_eq!(one, two, "{leader:?} over {follower:?}");
     assert_eq!(one, three, "{leader:?} over {follower:?}");
@@ -317,11 +317,15 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
 /// All logs of up to `length` entries of terms 1 to 3.
 fn logs(length: usize) -> Vec<Vec<u64>> {
     let mut all = vec![vec![]];
-    for at in 0..length {
-        let longest: Vec<_> = all.iter().filter(|log| log.len() == at).cloned().collect();
+    for position in 0..length {
+        let longest: Vec<_> = all
+            .iter()
+            .filter(|log| log.len() == position)
+            .cloned()
+            .collect();
         for log in longest {
-            let least = log.last().copied().unwrap_or(1);
-            all.extend((least..=3).map(|term| [&log[..], &[term]].concat()));
+            let min_term = log.last().copied().unwrap_or(1);
+            all.extend((min_term..=3).map(|term| [&log[..], &[term]].concat()));
         }
     }
     all
@@ -330,12 +334,14 @@ fn logs(length: usize) -> Vec<Vec<u64>> {
 /// RF-43, every pair of logs that one history can leave behind: repaired, and no matching prefix lost.
 #[test]
 fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
-    let (mut pairs, mut most) = (0, 0);
+    let (mut pairs, mut max_rejections) = (0, 0);
     for leader in logs(5) {
         for follower in logs(5) {
             // Log matching: logs with the same term at an index are identical up to that index.
-            let agree = |at: usize| leader.get(at) == follower.get(at) && at < leader.len();
-            let newest = (0..5).rev().find(|at| agree(*at));
+            let agree = |position: usize| {
+                leader.get(position) == follower.get(position) && position < leader.len()
+            };
+            let newest = (0..5).rev().find(|position| agree(*position));
             if newest.is_some_and(|newest| leader[..newest] != follower[..newest]) {
                 continue;
             }
@@ -344,10 +350,10 @@ fn rf43_every_pair_of_logs_is_repaired_in_as_many_steps_as_terms() {
                 rejections <= distinct([&leader, &follower]),
                 "{leader:?} over {follower:?}: {rejections}"
             );
-            (pairs, most) = (pairs + 1, most.max(rejections));
+            (pairs, max_rejections) = (pairs + 1, max_rejections.max(rejections));
         }
     }
-    println!("{pairs} pairs, {most} rejections at most");
+    println!("{pairs} pairs, {max_rejections} rejections at most");
     assert!(pairs > 1_000, "{pairs}");
 }
 
@@ -389,11 +395,11 @@ fn recovers(disk: &[(Lsn, Record)]) -> Result<(Index, Index), String> {
 fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     let (disk, steps) = compacted();
     let mut checked = 0;
-    for (place, (lsn, record)) in disk.iter().enumerate() {
+    for (position, (lsn, record)) in disk.iter().enumerate() {
         let released = steps.iter().filter(|(written, _)| written <= lsn);
         let released = released.map(|(_, released)| *released).max();
         let released = released.unwrap_or(Lsn(1));
-        let written = &disk[..=place];
+        let written = &disk[..=position];
         let last = written
             .iter()
             .fold(Index::ZERO, |last, (_, record)| match record {
@@ -407,14 +413,14 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
         let newest = snapshots.max().unwrap_or(Index::ZERO);
         // The disk may have deleted anything from none to all of the released records.
         for from in [Lsn(1), Lsn(released.0 / 2), released] {
-            let kept: Vec<_> = written
+            let retained: Vec<_> = written
                 .iter()
                 .filter(|(lsn, _)| *lsn >= from)
                 .cloned()
                 .collect();
-            let found = recovers(&kept);
+            let recovered = recovers(&retained);
             assert_eq!(
-                found,
+                recovered,
                 Ok((newest, last)),
                 "from {from} to {lsn}: {record:?}"
             );

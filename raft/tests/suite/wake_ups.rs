@@ -19,8 +19,8 @@ fn propose() -> Input<Raft> {
 fn an_application_is_woken_for_a_command_when_it_is_committed() {
     let mut group = Group::led(3);
     let urgent = |group: &mut Group| {
-        let told = std::mem::take(&mut group.node(1).events);
-        let urgent = told.into_iter().filter(|event| !Raft::can_wait(event));
+        let events = std::mem::take(&mut group.node(1).events);
+        let urgent = events.into_iter().filter(|event| !Raft::can_wait(event));
         urgent.collect::<Vec<_>>()
     };
     urgent(&mut group);

@@ -16,7 +16,7 @@ const SYNC: Duration = Duration::from_micros(1);
 
 /// One transaction over nodes `first` to `first + n - 1`; all vote yes, except optionally the last.
 /// Node 1 coordinates.
-fn bill(mode: Mode, first: u16, n: u16, all: bool) -> Bill {
+fn measure_cost(mode: Mode, first: u16, n: u16, all: bool) -> Bill {
     let options = Options {
         mode,
         ..Options::default()
@@ -36,20 +36,20 @@ fn bill(mode: Mode, first: u16, n: u16, all: bool) -> Bill {
         },
     };
     let votes: Vec<_> = (0..n).map(|i| (NodeId(first + i), vote(i))).collect();
-    let bill = laboratory.transact::<ThreePhase>(&votes);
-    bill.expect("nothing stands in the way")
+    let cost = laboratory.transact::<ThreePhase>(&votes);
+    cost.expect("nothing stands in the way")
 }
 
 /// The number of message delays and of sequential syncs up to a point in time.
-fn parts(moment: Duration) -> (u128, u128) {
+fn parts(elapsed: Duration) -> (u128, u128) {
     let (delay, sync) = (DELAY.as_nanos(), SYNC.as_nanos());
-    let nanos = moment.as_nanos();
+    let nanos = elapsed.as_nanos();
     (nanos / delay, nanos % delay / sync)
 }
 
 /// Records, of which forced, and messages of each node.
-fn counts(bill: &Bill) -> Vec<(u64, u64, u64)> {
-    let counts = bill.counts.iter();
+fn counts(cost: &Bill) -> Vec<(u64, u64, u64)> {
+    let counts = cost.counts.iter();
     counts
         .map(|node| (node.records, node.forced, node.messages))
         .collect()
@@ -60,20 +60,20 @@ fn counts(bill: &Bill) -> Vec<(u64, u64, u64)> {
 #[test]
 fn apart_it_takes_five_delays_and_six_messages_each() {
     for n in [3, 5, 7] {
-        let bill = bill(Mode::Classic, 2, n, true);
+        let cost = measure_cost(Mode::Classic, 2, n, true);
         let n = u64::from(n);
-        assert_eq!(bill.outcome, Some(Outcome::Commit));
+        assert_eq!(cost.outcome, Some(Outcome::Commit));
         // A vote, a pre-commit and the decision, one after the other.
-        assert_eq!((parts(bill.answered), parts(bill.known)), ((4, 3), (5, 4)));
+        assert_eq!((parts(cost.answered), parts(cost.known)), ((4, 3), (5, 4)));
         // N votes, N pre-commits and the decision.
-        assert_eq!(bill.writes_answered, 2 * n + 1);
-        assert_eq!(bill.messages_known, 5 * n);
-        assert_eq!(bill.messages(), 6 * n);
+        assert_eq!(cost.writes_answered, 2 * n + 1);
+        assert_eq!(cost.messages_known, 5 * n);
+        assert_eq!(cost.messages(), 6 * n);
         // The coordinator forces the decision and writes the end record lazily. Each participant
         // forces its vote, pre-commit and commit.
         let mut expected = vec![(2, 1, 3 * n)];
-        expected.resize(bill.counts.len(), (3, 3, 3));
-        assert_eq!(counts(&bill), expected);
+        expected.resize(cost.counts.len(), (3, 3, 3));
+        assert_eq!(counts(&cost), expected);
     }
 }
 
@@ -83,13 +83,13 @@ fn apart_it_takes_five_delays_and_six_messages_each() {
 #[test]
 fn co_located_every_round_is_one_message_less() {
     for n in [3, 5, 7] {
-        let bill = bill(Mode::Classic, 1, n, true);
+        let cost = measure_cost(Mode::Classic, 1, n, true);
         let n = u64::from(n);
-        assert_eq!(bill.outcome, Some(Outcome::Commit));
-        assert_eq!((parts(bill.answered), parts(bill.known)), ((4, 3), (5, 4)));
-        assert_eq!(bill.writes_answered, 2 * n + 1);
-        assert_eq!(bill.messages_known, 5 * (n - 1));
-        assert_eq!(bill.messages(), 6 * (n - 1));
+        assert_eq!(cost.outcome, Some(Outcome::Commit));
+        assert_eq!((parts(cost.answered), parts(cost.known)), ((4, 3), (5, 4)));
+        assert_eq!(cost.writes_answered, 2 * n + 1);
+        assert_eq!(cost.messages_known, 5 * (n - 1));
+        assert_eq!(cost.messages(), 6 * (n - 1));
     }
 }
 
@@ -99,8 +99,8 @@ fn a_quorum_costs_no_message_more() {
     for n in [3, 5, 7] {
         for first in [1, 2] {
             let (quorum, classic) = (
-                bill(Mode::Quorum, first, n, true),
-                bill(Mode::Classic, first, n, true),
+                measure_cost(Mode::Quorum, first, n, true),
+                measure_cost(Mode::Classic, first, n, true),
             );
             assert_eq!(quorum.outcome, Some(Outcome::Commit));
             assert_eq!(quorum.messages(), classic.messages());
@@ -115,9 +115,9 @@ fn a_quorum_costs_no_message_more() {
 #[test]
 fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
     for n in [3, 5, 7] {
-        let bill = bill(Mode::Classic, 2, n, false);
-        assert_eq!(bill.outcome, Some(Outcome::Abort));
-        let counts = counts(&bill);
+        let cost = measure_cost(Mode::Classic, 2, n, false);
+        assert_eq!(cost.outcome, Some(Outcome::Abort));
+        let counts = counts(&cost);
         assert_eq!((counts[0].0, counts[0].1), (0, 0));
         let last = counts[counts.len() - 1];
         assert_eq!((last.0, last.1), (0, 0));
@@ -127,6 +127,6 @@ fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
             others.iter().all(|(_, forced, _)| *forced == 2),
             "{counts:?}"
         );
-        assert_eq!(bill.messages(), 4 * u64::from(n));
+        assert_eq!(cost.messages(), 4 * u64::from(n));
     }
 }

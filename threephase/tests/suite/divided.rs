@@ -13,12 +13,13 @@ type Cluster = manual_cluster::Cluster<ThreePhase>;
 const T: Transaction = first(1);
 
 /// Delivers the matching message in flight from `from` to `to`.
-fn deliver(c: &mut Cluster, from: u16, to: u16, what: fn(&Message) -> bool) {
-    let chosen = |(f, t, message): &(u16, u16, Message)| (*f, *t) == (from, to) && what(message);
-    let place = c.network.iter().position(chosen);
-    let flight = c.network.remove(place.expect("it is in flight"));
-    c.network.insert(0, flight);
-    c.deliver_to(to);
+fn deliver(cluster: &mut Cluster, from: u16, to: u16, predicate: fn(&Message) -> bool) {
+    let chosen =
+        |(f, t, message): &(u16, u16, Message)| (*f, *t) == (from, to) && predicate(message);
+    let position = cluster.network.iter().position(chosen);
+    let envelope = cluster.network.remove(position.expect("it is in flight"));
+    cluster.network.insert(0, envelope);
+    cluster.deliver_to(to);
 }
 
 /// Three sites, each a participant, quorums of two. All have voted yes, the coordinator's
@@ -29,86 +30,100 @@ fn asked_by_a_candidate(fault: Option<PlantedBug>) -> Cluster {
         fault,
         ..Options::default()
     };
-    let mut c = Cluster::new(3, &options);
+    let mut cluster = Cluster::new(3, &options);
     if fault.is_some() {
         // The test continues past the property that detects the bug first.
-        c.overlooked = vec!["report_is_durable"];
+        cluster.overlooked = vec!["report_is_durable"];
     }
-    c.begin(1, &[1, 2, 3]);
+    cluster.begin(1, &[1, 2, 3]);
     for node in [2, 3] {
-        deliver(&mut c, 1, node, |m| matches!(m, Message::CanCommit { .. }));
-        deliver(&mut c, node, 1, |m| matches!(m, Message::Vote { .. }));
+        deliver(&mut cluster, 1, node, |m| {
+            matches!(m, Message::CanCommit { .. })
+        });
+        deliver(&mut cluster, node, 1, |m| matches!(m, Message::Vote { .. }));
     }
-    c.expire(2, Timer::Participant(T));
-    deliver(&mut c, 2, 3, |m| matches!(m, Message::Elect { .. }));
-    c
+    cluster.expire(2, Timer::Participant(T));
+    deliver(&mut cluster, 2, 3, |m| matches!(m, Message::Elect { .. }));
+    cluster
 }
 
 /// Node 3 gets the coordinator's pre-commit after it has reported.
 fn reported_before_the_pre_commit(fault: Option<PlantedBug>) -> Cluster {
-    let mut c = asked_by_a_candidate(fault);
-    deliver(&mut c, 1, 3, |m| matches!(m, Message::PreCommit { .. }));
-    c
+    let mut cluster = asked_by_a_candidate(fault);
+    deliver(&mut cluster, 1, 3, |m| {
+        matches!(m, Message::PreCommit { .. })
+    });
+    cluster
 }
 
 /// Node 2 handles the report, and node 3 the resulting message.
-fn elected_by_the_report(c: &mut Cluster) {
-    deliver(c, 3, 2, |m| matches!(m, Message::Report { .. }));
-    c.expire(2, Timer::Election(T));
-    deliver(c, 2, 3, |m| matches!(m, Message::PreAbort { .. }));
-    deliver(c, 3, 2, |m| matches!(m, Message::Attempted { .. }));
+fn elected_by_the_report(cluster: &mut Cluster) {
+    deliver(cluster, 3, 2, |m| matches!(m, Message::Report { .. }));
+    cluster.expire(2, Timer::Election(T));
+    deliver(cluster, 2, 3, |m| matches!(m, Message::PreAbort { .. }));
+    deliver(cluster, 3, 2, |m| matches!(m, Message::Attempted { .. }));
 }
 
 #[test]
 #[should_panic(expected = "ac1_agreement")]
 fn th16_a_stale_report_divides_a_quorum() {
-    let mut c = reported_before_the_pre_commit(Some(PlantedBug::ReportsBeforeElected));
-    deliver(&mut c, 3, 1, |m| matches!(m, Message::Attempted { .. }));
-    assert_eq!(c.outcome(1, T), Some(Outcome::Commit));
-    elected_by_the_report(&mut c);
+    let mut cluster = reported_before_the_pre_commit(Some(PlantedBug::ReportsBeforeElected));
+    deliver(&mut cluster, 3, 1, |m| {
+        matches!(m, Message::Attempted { .. })
+    });
+    assert_eq!(cluster.outcome(1, T), Some(Outcome::Commit));
+    elected_by_the_report(&mut cluster);
 }
 
 /// The same steps with the rule: the pre-commit is rejected, and no node can commit.
 #[test]
 fn th16_a_stored_election_rejects_a_conflicting_attempt() {
-    let mut c = reported_before_the_pre_commit(None);
-    deliver(&mut c, 3, 1, |m| matches!(m, Message::Refuse { .. }));
-    assert_eq!(c.outcome(1, T), None);
-    elected_by_the_report(&mut c);
-    assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
-    c.settle();
-    assert_eq!(c.outcome(1, T), Some(Outcome::Abort));
-    assert_eq!(c.outcome(3, T), Some(Outcome::Abort));
+    let mut cluster = reported_before_the_pre_commit(None);
+    deliver(&mut cluster, 3, 1, |m| matches!(m, Message::Refuse { .. }));
+    assert_eq!(cluster.outcome(1, T), None);
+    elected_by_the_report(&mut cluster);
+    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    cluster.settle();
+    assert_eq!(cluster.outcome(1, T), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(3, T), Some(Outcome::Abort));
 }
 
 /// TH-14: node 1 is pre-committed in the coordinator's round, and nodes 2 and 3 have pre-aborted in a newer
 /// one and aborted at node 2. Node 3 asks node 1.
 fn an_older_attempt_is_reported(fault: Option<PlantedBug>) -> Cluster {
-    let mut c = asked_by_a_candidate(fault);
-    elected_by_the_report(&mut c);
-    assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
-    c.network.clear();
-    c.expire(3, Timer::Participant(T));
-    deliver(&mut c, 3, 1, |m| matches!(m, Message::Elect { .. }));
-    deliver(&mut c, 1, 3, |m| matches!(m, Message::Report { .. }));
-    c.expire(3, Timer::Election(T));
-    c
+    let mut cluster = asked_by_a_candidate(fault);
+    elected_by_the_report(&mut cluster);
+    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    cluster.network.clear();
+    cluster.expire(3, Timer::Participant(T));
+    deliver(&mut cluster, 3, 1, |m| matches!(m, Message::Elect { .. }));
+    deliver(&mut cluster, 1, 3, |m| matches!(m, Message::Report { .. }));
+    cluster.expire(3, Timer::Election(T));
+    cluster
 }
 
 #[test]
 #[should_panic(expected = "ac1_agreement")]
 fn th14_an_older_attempt_that_is_accepted_divides_a_quorum() {
-    let mut c = an_older_attempt_is_reported(Some(PlantedBug::IgnoresAttempts));
-    deliver(&mut c, 3, 1, |m| matches!(m, Message::PreCommit { .. }));
-    deliver(&mut c, 1, 3, |m| matches!(m, Message::Attempted { .. }));
+    let mut cluster = an_older_attempt_is_reported(Some(PlantedBug::IgnoresAttempts));
+    deliver(&mut cluster, 3, 1, |m| {
+        matches!(m, Message::PreCommit { .. })
+    });
+    deliver(&mut cluster, 1, 3, |m| {
+        matches!(m, Message::Attempted { .. })
+    });
 }
 
 #[test]
 fn th14_the_newest_attempt_continues_as_it_was() {
-    let mut c = an_older_attempt_is_reported(None);
-    deliver(&mut c, 3, 1, |m| matches!(m, Message::PreAbort { .. }));
-    deliver(&mut c, 1, 3, |m| matches!(m, Message::Attempted { .. }));
-    assert_eq!(c.outcome(3, T), Some(Outcome::Abort));
-    c.settle();
-    assert_eq!(c.outcome(1, T), Some(Outcome::Abort));
+    let mut cluster = an_older_attempt_is_reported(None);
+    deliver(&mut cluster, 3, 1, |m| {
+        matches!(m, Message::PreAbort { .. })
+    });
+    deliver(&mut cluster, 1, 3, |m| {
+        matches!(m, Message::Attempted { .. })
+    });
+    assert_eq!(cluster.outcome(3, T), Some(Outcome::Abort));
+    cluster.settle();
+    assert_eq!(cluster.outcome(1, T), Some(Outcome::Abort));
 }

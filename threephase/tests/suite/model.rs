@@ -29,7 +29,7 @@ fn world(options: &Options, nodes: u16, bounds: Bounds) -> World<ThreePhase> {
     commit::world(options, nodes, bounds, &requests).expect("the options fit")
 }
 
-const CALM: Bounds = Bounds {
+const NO_CRASHES: Bounds = Bounds {
     crashes: 0,
     alarms: 1,
     reclaims: 0,
@@ -45,26 +45,32 @@ fn a_quorum_of_three_has_one_outcome_through_an_election() {
     let bounds = Bounds {
         messages: 4,
         transitions: 5_000_000,
-        ..CALM
+        ..NO_CRASHES
     };
-    let found = explore(&options(Mode::Quorum), 3, bounds);
-    found.assert_complete("quorum of three", 10_000, &[]);
+    let report = explore(&options(Mode::Quorum), 3, bounds);
+    report.assert_complete("quorum of three", 10_000, &[]);
 }
 
 /// Two sites, and one of them crashes.
 #[test]
 fn a_quorum_of_two_has_one_outcome_through_a_crash() {
-    let bounds = Bounds { crashes: 1, ..CALM };
-    let found = explore(&options(Mode::Quorum), 2, bounds);
-    found.assert_complete("quorum of two", 1_000, &[]);
+    let bounds = Bounds {
+        crashes: 1,
+        ..NO_CRASHES
+    };
+    let report = explore(&options(Mode::Quorum), 2, bounds);
+    report.assert_complete("quorum of two", 1_000, &[]);
 }
 
 /// Inside the assumptions of classic mode: no node times out while the others live.
 #[test]
 fn classic_mode_has_one_outcome_while_no_node_is_silent() {
-    let bounds = Bounds { alarms: 0, ..CALM };
-    let found = explore(&options(Mode::Classic), 3, bounds);
-    found.assert_complete("classic", 100, &["aborted"]);
+    let bounds = Bounds {
+        alarms: 0,
+        ..NO_CRASHES
+    };
+    let report = explore(&options(Mode::Classic), 3, bounds);
+    report.assert_complete("classic", 100, &["aborted"]);
 }
 
 /// Classic mode within its assumptions: a node crashes at any point, its disk keeps any prefix, and
@@ -75,12 +81,12 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
         let bounds = Bounds {
             crashes: 1,
             alarms,
-            ..CALM
+            ..NO_CRASHES
         };
-        let found = world(&options(Mode::Classic), nodes, bounds)
+        let report = world(&options(Mode::Classic), nodes, bounds)
             .synchronous()
             .explore();
-        found.assert_complete(&format!("classic, synchronous, {nodes} sites"), 1_000, &[]);
+        report.assert_complete(&format!("classic, synchronous, {nodes} sites"), 1_000, &[]);
     }
 }
 
@@ -89,13 +95,16 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
 #[test]
 fn classic_mode_divides_when_live_nodes_are_suspected() {
     // The coordinator times out on node 2; node 2 on the coordinator, twice.
-    let bounds = Bounds { alarms: 3, ..CALM };
-    let found = explore(&options(Mode::Classic), 2, bounds);
-    eprintln!("classic, impatient: {found}");
-    let counterexample = found.counterexample.as_ref().expect("it divides");
+    let bounds = Bounds {
+        alarms: 3,
+        ..NO_CRASHES
+    };
+    let report = explore(&options(Mode::Classic), 2, bounds);
+    eprintln!("classic, impatient: {report}");
+    let counterexample = report.counterexample.as_ref().expect("it divides");
     assert!(
         format!("{counterexample:?}").contains("ac1_agreement"),
-        "{found}"
+        "{report}"
     );
 }
 
@@ -107,29 +116,29 @@ mod planted {
     use threephase::PlantedBug;
 
     #[track_caller]
-    fn finds(fault: PlantedBug, mode: Mode, nodes: u16, bounds: Bounds) {
+    fn assert_bug_found(fault: PlantedBug, mode: Mode, nodes: u16, bounds: Bounds) {
         let options = Options {
             fault: Some(fault),
             ..options(mode)
         };
-        let found = explore(&options, nodes, bounds);
-        eprintln!("{fault:?}: {found}");
-        assert!(found.counterexample.is_some(), "{fault:?}: {found}");
+        let report = explore(&options, nodes, bounds);
+        eprintln!("{fault:?}: {report}");
+        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
     #[test]
     fn a_yes_before_the_disk_is_found() {
-        finds(PlantedBug::VoteBeforeDisk, Mode::Classic, 2, CALM);
+        assert_bug_found(PlantedBug::VoteBeforeDisk, Mode::Classic, 2, NO_CRASHES);
     }
 
     #[test]
     fn a_pre_commit_acknowledged_before_the_disk_is_found() {
-        finds(PlantedBug::UnloggedPreCommit, Mode::Classic, 2, CALM);
+        assert_bug_found(PlantedBug::UnloggedPreCommit, Mode::Classic, 2, NO_CRASHES);
     }
 
     #[test]
     fn a_missing_vote_counted_as_yes_is_found() {
-        finds(PlantedBug::SilenceIsConsent, Mode::Quorum, 3, CALM);
+        assert_bug_found(PlantedBug::SilenceIsConsent, Mode::Quorum, 3, NO_CRASHES);
     }
 
     /// TH-09: of two sites, the one that restarts decides from its state before the crash.
@@ -142,16 +151,21 @@ mod planted {
         let bounds = Bounds {
             crashes: 2,
             alarms: 4,
-            ..CALM
+            ..NO_CRASHES
         };
-        let found = world(&options, 2, bounds).synchronous().explore();
-        eprintln!("RecoveredDecides: {found}");
-        assert!(found.counterexample.is_some(), "{found}");
+        let report = world(&options, 2, bounds).synchronous().explore();
+        eprintln!("RecoveredDecides: {report}");
+        assert!(report.counterexample.is_some(), "{report}");
     }
 
     /// TH-16.
     #[test]
     fn a_report_before_the_election_is_stored_is_found() {
-        finds(PlantedBug::ReportsBeforeElected, Mode::Quorum, 3, CALM);
+        assert_bug_found(
+            PlantedBug::ReportsBeforeElected,
+            Mode::Quorum,
+            3,
+            NO_CRASHES,
+        );
     }
 }

@@ -15,9 +15,9 @@ pub(crate) const NEVER_PAID: [&str; 2] = [ANOTHER_AMOUNT, NO_FUNDS];
 const ANOTHER_AMOUNT: &str = "another amount was paid under this name";
 const NO_FUNDS: &str = "the account has too little money";
 
-/// The reason for rejecting a payment whose name is in the table with the amount `paid`.
-fn rejection_reason(paid: i64, amount: i64) -> &'static str {
-    if paid == amount {
+/// The reason for rejecting a payment whose name is in the table with the amount `paid_amount`.
+fn rejection_reason(paid_amount: i64, amount: i64) -> &'static str {
+    if paid_amount == amount {
         PAID_BEFORE
     } else {
         ANOTHER_AMOUNT
@@ -53,9 +53,9 @@ impl postgres::Perform for Bank {
         let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
         let insert = "INSERT INTO payment VALUES ($1, $2) ON CONFLICT DO NOTHING";
         if client.execute(insert, &[&name, &amount]).await? == 0 {
-            let paid = "SELECT amount FROM payment WHERE name = $1";
-            let paid = client.query_one(paid, &[&name]).await?;
-            return Err(rejection_reason(paid.try_get(0)?, amount).into());
+            let select = "SELECT amount FROM payment WHERE name = $1";
+            let row = client.query_one(select, &[&name]).await?;
+            return Err(rejection_reason(row.try_get(0)?, amount).into());
         }
         let update = "UPDATE account SET balance = balance + $1 WHERE id = 1 AND balance + $1 >= 0";
         match client.execute(update, &[&amount]).await? {
@@ -67,25 +67,25 @@ impl postgres::Perform for Bank {
 
 /// Reports why the database is not available yet, and waits: a node may be started before its
 /// database.
-async fn wait(said: &mut String, why: &(dyn Error + 'static)) {
-    let why = net_quic::explain(why);
-    if *said != why {
-        tracing::warn!("waiting for the database: {why}");
-        *said = why;
+async fn wait(logged: &mut String, error: &(dyn Error + 'static)) {
+    let message = net_quic::explain(error);
+    if *logged != message {
+        tracing::warn!("waiting for the database: {message}");
+        *logged = message;
     }
     sleep(Duration::from_millis(200)).await;
 }
 
 /// Prints a participant's failures and unsettled transactions whenever they change.
-fn report(trouble: impl Fn() -> Vec<String> + Send + 'static) {
+fn report(problems: impl Fn() -> Vec<String> + Send + 'static) {
     tokio::spawn(async move {
-        let mut said = Vec::new();
+        let mut logged = Vec::new();
         loop {
-            let trouble = trouble();
-            for line in trouble.iter().filter(|line| !said.contains(*line)) {
+            let problems = problems();
+            for line in problems.iter().filter(|line| !logged.contains(*line)) {
                 tracing::warn!("{line}");
             }
-            said = trouble;
+            logged = problems;
             sleep(Duration::from_secs(1)).await;
         }
     });
@@ -100,15 +100,15 @@ pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> Anything<Pos
 
     let (database, tls) = postgres::parse(database)?;
     let settings = postgres::Settings::new(database, cluster);
-    let mut said = String::new();
+    let mut logged = String::new();
     loop {
         let schema = async {
             let (client, connection) = settings.database.connect(tls.clone()).await?;
             let connection = tokio::spawn(connection);
             // Create the tables only if they are missing. `CREATE TABLE` may wait for the locks of
             // an in-doubt transaction, which only this node can finish once it is running.
-            let made = "SELECT FROM pg_tables WHERE tablename = 'payment'";
-            if client.query(made, &[]).await?.is_empty() {
+            let table_query = "SELECT FROM pg_tables WHERE tablename = 'payment'";
+            if client.query(table_query, &[]).await?.is_empty() {
                 client.batch_execute(SCHEMA).await?;
             }
             drop(client);
@@ -116,13 +116,13 @@ pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> Anything<Pos
         };
         match schema.await {
             Ok(()) => break,
-            Err(why) => wait(&mut said, &why).await,
+            Err(error) => wait(&mut logged, &error).await,
         }
     }
     let bank = Postgres::start_with(settings, Bank, tls).await?;
     let watch = bank.watch();
     report(move || {
-        let unsettled = watch.unsettled().into_iter().map(|one| one.to_string());
+        let unsettled = watch.unsettled().into_iter().map(|entry| entry.to_string());
         unsettled.chain(watch.failure()).collect()
     });
     Ok(bank)
@@ -147,12 +147,13 @@ mod with_mysql {
             let Account { name, amount } = Account::read(&work).ok_or("this is not a payment")?;
             let insert = "INSERT INTO payment VALUES (?, ?)";
             match connection.exec_drop(insert, (name, amount)).await {
-                Err(Error::Server(said)) if said.code == DUPLICATE => {
+                Err(Error::Server(server_error)) if server_error.code == DUPLICATE => {
                     // Use a locking read to get the current row, not this transaction's snapshot.
-                    let paid = "SELECT amount FROM payment WHERE name = ? LOCK IN SHARE MODE";
-                    let paid = connection.exec_first(paid, (name,)).await?;
-                    let paid = paid.ok_or("the payment is there, and cannot be read")?;
-                    return Err(rejection_reason(paid, amount).into());
+                    let select = "SELECT amount FROM payment WHERE name = ? LOCK IN SHARE MODE";
+                    let paid_amount = connection.exec_first(select, (name,)).await?;
+                    let paid_amount =
+                        paid_amount.ok_or("the payment is there, and cannot be read")?;
+                    return Err(rejection_reason(paid_amount, amount).into());
                 }
                 inserted => inserted?,
             }
@@ -169,17 +170,17 @@ mod with_mysql {
     /// A bank in MariaDB or MySQL.
     pub(crate) async fn mysql(url: &str, cluster: ClusterId, node: NodeId) -> Anything<Mysql> {
         let settings = Settings::new(mysql::parse(url)?, cluster, node);
-        let mut said = String::new();
+        let mut logged = String::new();
         loop {
             match make_tables(&settings.database).await {
                 Ok(()) => break,
-                Err(why) => wait(&mut said, &mysql::MysqlError::from(why)).await,
+                Err(error) => wait(&mut logged, &mysql::MysqlError::from(error)).await,
             }
         }
         let bank = Mysql::start(settings, Bank).await?;
         let watch = bank.watch();
         report(move || {
-            let unsettled = watch.unsettled().into_iter().map(|one| one.to_string());
+            let unsettled = watch.unsettled().into_iter().map(|entry| entry.to_string());
             unsettled.chain(watch.failure()).collect()
         });
         Ok(bank)
@@ -189,9 +190,13 @@ mod with_mysql {
     /// its own here, so if the last table exists, all statements have been executed.
     async fn make_tables(database: &Opts) -> Result<(), Error> {
         let mut connection = Conn::new(database.clone()).await?;
-        let made = "SELECT 1 FROM information_schema.tables \
+        let table_query = "SELECT 1 FROM information_schema.tables \
                     WHERE table_schema = DATABASE() AND table_name = 'payment'";
-        if connection.query_first::<u8, _>(made).await?.is_none() {
+        if connection
+            .query_first::<u8, _>(table_query)
+            .await?
+            .is_none()
+        {
             for statement in [
                 "CREATE TABLE IF NOT EXISTS account \
                  (id integer PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0)) \

@@ -58,7 +58,7 @@ const USAGE: &str = "usage: bank_transfer DIR ADDRESS,ADDRESS,ADDRESS COMMAND
                       a heuristic decision, for that node alone: a wrong one is reported as damage";
 
 const COORDINATOR: NodeId = NodeId(1);
-const PAYS: NodeId = NodeId(2);
+const PAYER: NodeId = NodeId(2);
 const IS_PAID: NodeId = NodeId(3);
 
 /// The cluster's directory and size.
@@ -97,8 +97,8 @@ pub(crate) async fn main() -> ExitCode {
     }
     match execute(&words).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            let _ = writeln!(stderr, "{}", net_quic::explain(&*why));
+        Err(error) => {
+            let _ = writeln!(stderr, "{}", net_quic::explain(&*error));
             ExitCode::FAILURE
         }
     }
@@ -137,7 +137,7 @@ async fn execute(words: &[&str]) -> Anything<()> {
 
 fn participant(text: &str) -> Anything<NodeId> {
     match text.parse().map(NodeId) {
-        Ok(node @ (PAYS | IS_PAID)) => Ok(node),
+        Ok(node @ (PAYER | IS_PAID)) => Ok(node),
         _ => Err(format!("`{text}` is not a participant: write 2 or 3").into()),
     }
 }
@@ -220,7 +220,7 @@ fn transactions(cluster: &Cluster) -> Anything<Transactions> {
 
 async fn pay(transactions: &Transactions, name: &str, amount: i64) -> Anything<()> {
     let work = |amount| Account::work(name, amount);
-    let work = [(PAYS, work(-amount)), (IS_PAID, work(amount))];
+    let work = [(PAYER, work(-amount)), (IS_PAID, work(amount))];
     let reason = match transactions.commit(work).await {
         Ok(transaction) => {
             println!("paid by {transaction}");

@@ -22,7 +22,7 @@ const STEPS: &str = "asked prepared told carried-out begun named decided";
 #[derive(Clone, Default)]
 pub(crate) struct Steps {
     kill_at: Option<(String, u32)>,
-    once: Option<PathBuf>,
+    marker_file: Option<PathBuf>,
 }
 
 impl Steps {
@@ -31,7 +31,7 @@ impl Steps {
             return Ok(Self::default());
         };
         let (step, process) = text.split_once(':').ok_or("KILL_AT=STEP:PROCESS")?;
-        if !STEPS.split(' ').any(|known| known == step) {
+        if !STEPS.split(' ').any(|name| name == step) {
             return Err(format!("unknown step `{step}`: use one of {STEPS}"));
         }
         let process = process
@@ -39,16 +39,16 @@ impl Steps {
             .map_err(|_| format!("`{process}` is not a process ID"))?;
         Ok(Self {
             kill_at: Some((step.to_owned(), process)),
-            once: env::var_os("KILL_ONCE").map(PathBuf::from),
+            marker_file: env::var_os("KILL_ONCE").map(PathBuf::from),
         })
     }
 
     fn reached(&mut self, step: &str) {
-        let Some((_, process)) = self.kill_at.take_if(|(at, _)| at == step) else {
+        let Some((_, process)) = self.kill_at.take_if(|(kill_step, _)| kill_step == step) else {
             return;
         };
-        let once = self.once.as_ref();
-        if once.is_some_and(|file| File::create_new(file).is_err()) {
+        let marker_file = self.marker_file.as_ref();
+        if marker_file.is_some_and(|file| File::create_new(file).is_err()) {
             return;
         }
         kill(process).expect("there is a program to kill with");

@@ -53,12 +53,12 @@ pub(crate) trait Database {
 
     /// Restarts the server if it was killed. Returns whether it was.
     async fn revive(&mut self) -> bool {
-        let ended = self.running().has_ended();
-        if ended {
+        let has_exited = self.running().has_ended();
+        if has_exited {
             self.kill();
             self.restart().await;
         }
-        ended
+        has_exited
     }
 }
 
@@ -88,12 +88,12 @@ pub(crate) struct Bank<P, Q> {
 }
 
 impl<P: Database, Q: Database> Bank<P, Q> {
-    pub(crate) fn open(pays: P, is_paid: Q) -> Self {
-        Self::of(3, pays, is_paid)
+    pub(crate) fn open(payer: P, is_paid: Q) -> Self {
+        Self::of(3, payer, is_paid)
     }
 
     /// With five nodes, all of them coordinate together.
-    pub(crate) fn of(count: u16, pays: P, is_paid: Q) -> Self {
+    pub(crate) fn of(count: u16, payer: P, is_paid: Q) -> Self {
         let (features, example) = match cfg!(feature = "mysql") {
             true => (&["postgres", "mysql"][..], "bank_transfer"),
             false => (&["postgres"][..], "postgres_transfer"),
@@ -104,7 +104,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let bank = Self {
             nodes: Processes::new(example, dir, count),
             count,
-            pays,
+            pays: payer,
             is_paid,
             _temp: temp,
         };
@@ -178,11 +178,14 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                 let output = command.output().unwrap();
                 if output.status.success() {
                     let words = String::from_utf8(output.stdout).unwrap();
-                    let by = words.trim().strip_prefix("paid by ").map(str::to_owned);
-                    return Paid { tries, by };
+                    let transaction = words.trim().strip_prefix("paid by ").map(str::to_owned);
+                    return Paid {
+                        tries,
+                        by: transaction,
+                    };
                 }
-                let why = String::from_utf8_lossy(&output.stderr);
-                assert!(Instant::now() < until, "{why}");
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                assert!(Instant::now() < until, "{stderr}");
                 std::thread::sleep(Duration::from_millis(20));
             }
             unreachable!("the clock advances")
@@ -205,8 +208,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
 
     /// Both databases have made these payments, each once.
     pub(crate) async fn audit(&self, payments: &BTreeMap<String, i64>) {
-        let [pays, is_paid] = self.made().await;
-        assert_eq!(pays, *payments);
+        let [payer, is_paid] = self.made().await;
+        assert_eq!(payer, *payments);
         assert_eq!(is_paid, *payments);
     }
 
@@ -214,8 +217,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     /// fails for another reason is not reported as unpaid, because an attempt whose response was
     /// lost may have paid.
     pub(crate) async fn rejects_another_amount(mut self) {
-        let paying = tokio::task::spawn_blocking(self.payer("rent", 250));
-        paying.await.unwrap();
+        let payment = tokio::task::spawn_blocking(self.payer("rent", 250));
+        payment.await.unwrap();
         assert_eq!(
             self.nodes.ask(&["pay", "rent", "250"]),
             Ok("paid before".into())
@@ -228,12 +231,12 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let unsure = self.nodes.ask(&["pay", "food", "10"]).unwrap_err();
         assert!(!unsure.contains("not paid"), "{unsure}");
         self.revive().await;
-        let paying = tokio::task::spawn_blocking(self.payer("food", 10));
-        paying.await.unwrap();
+        let payment = tokio::task::spawn_blocking(self.payer("food", 10));
+        payment.await.unwrap();
         // This is a different name, even if the database ignores trailing spaces when it compares
         // text.
-        let paying = tokio::task::spawn_blocking(self.payer("rent ", 250));
-        assert!(paying.await.unwrap().by.is_some(), "taken for a repeat");
+        let payment = tokio::task::spawn_blocking(self.payer("rent ", 250));
+        assert!(payment.await.unwrap().by.is_some(), "taken for a repeat");
         let payments = [("rent", 250), ("food", 10), ("rent ", 250)];
         let payments = payments.map(|(name, amount)| (name.to_owned(), amount));
         self.audit(&payments.into()).await;
@@ -256,16 +259,16 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         for (node, step, victim) in steps {
             self.kill_at(node, step, victim);
             let name = format!("step-{}", payments.len());
-            let paying = tokio::task::spawn_blocking(self.payer(&name, 10));
+            let payment = tokio::task::spawn_blocking(self.payer(&name, 10));
             payments.insert(name, 10);
             let mut revived = 0;
             // Some steps run after the client has received its response.
             until(&format!("{node} has {step}"), async || {
                 revived += self.revive().await;
-                (paying.is_finished() && revived > 0).then_some(())
+                (payment.is_finished() && revived > 0).then_some(())
             })
             .await;
-            let tries = paying.await.unwrap().tries;
+            let tries = payment.await.unwrap().tries;
             println!("{victim:?} killed when {node} has {step}: asked for {tries} times");
         }
         self.audit(&payments).await;
@@ -279,14 +282,14 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let dir = Path::new(command.get_args().next().unwrap());
         let mut payments = BTreeMap::new();
         for step in ["begun", "named", "decided"] {
-            let once = dir.join(format!("killed-when-{step}"));
+            let marker_file = dir.join(format!("killed-when-{step}"));
             for node in self.all_nodes() {
                 self.nodes.kill(node);
-                let once = once.to_str().unwrap().to_owned();
-                let killed = [("KILL_AT", format!("{step}:0")), ("KILL_ONCE", once)];
+                let marker_file = marker_file.to_str().unwrap().to_owned();
+                let killed = [("KILL_AT", format!("{step}:0")), ("KILL_ONCE", marker_file)];
                 self.run_until(node, killed);
             }
-            let paying = tokio::task::spawn_blocking(self.payer(step, 10));
+            let payment = tokio::task::spawn_blocking(self.payer(step, 10));
             payments.insert(step.to_owned(), 10);
             let mut lost = None;
             until(
@@ -299,11 +302,11 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                             self.run(node, None);
                         }
                     }
-                    (paying.is_finished() && lost.is_some()).then_some(())
+                    (payment.is_finished() && lost.is_some()).then_some(())
                 },
             )
             .await;
-            let tries = paying.await.unwrap().tries;
+            let tries = payment.await.unwrap().tries;
             println!("{lost:?} lost at {step}: asked for {tries} times");
         }
         for node in self.all_nodes().filter(|node| self.nodes.has_ended(*node)) {
@@ -312,9 +315,9 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         }
         self.nodes.kill(COORDINATOR);
         fs::remove_dir_all(dir.join(format!("data-{COORDINATOR}"))).unwrap();
-        let paying = tokio::task::spawn_blocking(self.payer("last", 10));
+        let payment = tokio::task::spawn_blocking(self.payer("last", 10));
         payments.insert("last".to_owned(), 10);
-        paying.await.unwrap();
+        payment.await.unwrap();
         self.audit(&payments).await;
     }
 
@@ -329,23 +332,23 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             Victim::Server(IS_PAID),
         ];
         let (mut kills, mut tries, mut draw) = ([0; 5], 0, Draw::default());
-        let mut paying = Payments::default();
-        while let Some((_, paid)) = paying.next(&self).await {
-            tries += paid.tries;
-            if paying.ended.is_multiple_of(10) {
-                let victim = paying.ended / 10 % 5;
+        let mut payments = Payments::default();
+        while let Some((_, receipt)) = payments.next(&self).await {
+            tries += receipt.tries;
+            if payments.ended.is_multiple_of(10) {
+                let victim = payments.ended / 10 % 5;
                 // At a random moment of the payments that are in flight.
-                sleep(draw.moment()).await;
+                sleep(draw.next_delay()).await;
                 kills[victim] += 1;
                 self.kill(victims[victim]);
                 self.revive().await;
             }
         }
-        self.audit(&paying.begun).await;
+        self.audit(&payments.begun).await;
         println!(
             "{} payments, asked for {tries} times; killed: coordinator {}, participants {} and {}, their \
              servers {} and {}; sums conserved, nothing left prepared",
-            paying.ended, kills[0], kills[1], kills[2], kills[3], kills[4]
+            payments.ended, kills[0], kills[1], kills[2], kills[3], kills[4]
         );
     }
 }
@@ -368,7 +371,7 @@ pub(crate) struct Payments {
     pub(crate) count: usize,
     pub(crate) ended: usize,
     pub(crate) begun: BTreeMap<String, i64>,
-    paying: JoinSet<(String, Paid)>,
+    in_flight: JoinSet<(String, Paid)>,
 }
 
 impl Default for Payments {
@@ -377,7 +380,7 @@ impl Default for Payments {
             count: std::env::var("PAYMENTS").map_or(60, |count| count.parse().unwrap()),
             ended: 0,
             begun: BTreeMap::new(),
-            paying: JoinSet::new(),
+            in_flight: JoinSet::new(),
         }
     }
 }
@@ -388,18 +391,18 @@ impl Payments {
         &mut self,
         bank: &Bank<P, Q>,
     ) -> Option<(String, Paid)> {
-        while self.begun.len() < self.count && self.paying.len() < 4 {
+        while self.begun.len() < self.count && self.in_flight.len() < 4 {
             let (name, amount) = (
                 format!("payment-{}", self.begun.len()),
                 1 + self.begun.len() as i64 % 7,
             );
             let pay = bank.payer(&name, amount);
             self.begun.insert(name.clone(), amount);
-            self.paying.spawn_blocking(move || (name, pay()));
+            self.in_flight.spawn_blocking(move || (name, pay()));
         }
-        let ended = self.paying.join_next().await?.unwrap();
+        let joined = self.in_flight.join_next().await?.unwrap();
         self.ended += 1;
-        Some(ended)
+        Some(joined)
     }
 }
 
@@ -413,7 +416,7 @@ impl Default for Draw {
 }
 
 impl Draw {
-    fn moment(&mut self) -> Duration {
+    fn next_delay(&mut self) -> Duration {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;

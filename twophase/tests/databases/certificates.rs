@@ -20,13 +20,13 @@ pub(crate) fn write(dir: &Path) {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         chown(&path, Some(owner), None).unwrap();
     };
-    let named = |name: &str| {
+    let params_for = |name: &str| {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params
     };
     let [ca, _] = ["ca", "other-ca"].map(|name| {
-        let mut params = named(name);
+        let mut params = params_for(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         write(&format!("{name}.pem"), ca.pem());
@@ -34,7 +34,7 @@ pub(crate) fn write(dir: &Path) {
     });
     for (file, name) in [("server", "127.0.0.1"), ("client", "bank")] {
         let key = KeyPair::generate().unwrap();
-        let certificate = named(name).signed_by(&key, &ca).unwrap();
+        let certificate = params_for(name).signed_by(&key, &ca).unwrap();
         write(&format!("{file}.pem"), certificate.pem());
         write(&format!("{file}.key"), key.serialize_pem());
     }

@@ -23,22 +23,22 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// Polls every few milliseconds until there is a result. Neither databases nor a participant's
 /// status send notifications.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
-pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let answered = tokio::time::timeout(TIMEOUT, async {
+pub(crate) async fn until<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let result = tokio::time::timeout(TIMEOUT, async {
         loop {
-            if let Some(answer) = ask().await {
-                return answer;
+            if let Some(value) = poll().await {
+                return value;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    let answered = answered.await;
-    answered.unwrap_or_else(|_| panic!("waited in vain until {what}"))
+    let result = result.await;
+    result.unwrap_or_else(|_| panic!("waited in vain until {description}"))
 }
 
 /// Reports a skipped test, bypassing the harness's output capture.
-pub(crate) fn skip(test: &str, why: &str) {
-    let line = format!("test {test} is skipped: {why}\n");
+pub(crate) fn skip(test: &str, reason: &str) {
+    let line = format!("test {test} is skipped: {reason}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
 
@@ -55,9 +55,9 @@ pub(crate) fn each_row_has_its_test(section: &str, tests: &[&str]) {
         }
         for row in lines.skip(1) {
             let cell = row.trim_end_matches(" |").rsplit(" | ").next().unwrap();
-            let mut named = cell.split('`').skip(1).step_by(2).peekable();
-            assert!(named.peek().is_some(), "no test: {row}");
-            let missing = named.find(|test| !tests.contains(test));
+            let mut names = cell.split('`').skip(1).step_by(2).peekable();
+            assert!(names.peek().is_some(), "no test: {row}");
+            let missing = names.find(|test| !tests.contains(test));
             assert_eq!(missing, None, "{row}");
             rows += 1;
         }

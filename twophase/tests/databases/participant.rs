@@ -11,9 +11,9 @@ use core::task::Waker;
 use std::{sync::Arc, task::Wake, time::Duration};
 use tokio::sync::Notify;
 
-struct Bell(Notify);
+struct NotifyWaker(Notify);
 
-impl Wake for Bell {
+impl Wake for NotifyWaker {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
@@ -23,70 +23,70 @@ pub(crate) struct Participant<R> {
     pub(crate) resource: R,
     /// The redo data of the last yes vote.
     pub(crate) redo: Bytes,
-    bell: Arc<Bell>,
-    said: Vec<Request>,
+    waker: Arc<NotifyWaker>,
+    requests: Vec<Request>,
 }
 
 impl<R: Resource> Participant<R> {
     pub(crate) fn new(mut resource: R) -> Self {
-        let bell = Arc::new(Bell(Notify::new()));
+        let bell = Arc::new(NotifyWaker(Notify::new()));
         resource.woken_by(Waker::from(Arc::clone(&bell)));
         // Make the same calls as a starting node.
         let _ = (resource.forbids_downgrade(), resource.unsettled());
         Self {
             resource,
             redo: Bytes::new(),
-            bell,
-            said: Vec::new(),
+            waker: bell,
+            requests: Vec::new(),
         }
     }
 
     /// The resource's next request, skipping checkpoint requests.
     pub(crate) async fn hear(&mut self) -> Request {
-        let mut said = loop {
+        let mut request = loop {
             match self.next().await {
                 Request::Checkpoint { .. } => {}
-                said => break said,
+                request => break request,
             }
         };
         // Only the resource reads `redo`: a vote is compared without it.
         if let Request::Vote {
             vote: Vote::Yes { redo },
             ..
-        } = &mut said
+        } = &mut request
         {
             self.redo = core::mem::take(redo);
         }
-        said
+        request
     }
 
     async fn next(&mut self) -> Request {
-        while self.said.is_empty() {
-            self.resource.take(&mut self.said);
-            if self.said.is_empty() {
-                let rings = tokio::time::timeout(TIMEOUT, self.bell.0.notified());
+        while self.requests.is_empty() {
+            self.resource.take(&mut self.requests);
+            if self.requests.is_empty() {
+                let rings = tokio::time::timeout(TIMEOUT, self.waker.0.notified());
                 rings.await.expect("it sends a request in time");
             }
         }
-        self.said.remove(0)
+        self.requests.remove(0)
     }
 
     /// The state in the resource's checkpoint request, if any.
     pub(crate) async fn news(&mut self) -> Bytes {
-        let heard = tokio::time::timeout(TIMEOUT, async {
+        let received = tokio::time::timeout(TIMEOUT, async {
             loop {
                 if let Request::Checkpoint { state } = self.next().await {
                     return state;
                 }
             }
         });
-        heard.await.expect("it has news")
+        received.await.expect("it has news")
     }
 
     /// Whether the resource sends no request for a while.
     pub(crate) async fn is_silent(&mut self) -> bool {
-        let heard = tokio::time::timeout(Duration::from_millis(1_500), self.hear());
-        heard.await.is_err()
+        let received = tokio::time::timeout(Duration::from_millis(1_500), self.hear());
+        received.await.is_err()
     }
 
     /// Waits until the participant has applied an outcome that it was sent. Returns where that is

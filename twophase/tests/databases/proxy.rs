@@ -42,15 +42,15 @@ pub(crate) enum Fault {
     Recodes,
 }
 
-/// Listens at `here` and forwards to the server at `there`. `preparation` is the prefix of a
-/// prepare statement. Returns a counter of the accepted connections.
+/// Listens at `listen_path` and forwards to the server at `server_path`. `preparation` is the
+/// prefix of a prepare statement. Returns a counter of the accepted connections.
 pub(crate) fn start(
-    here: &Path,
-    there: PathBuf,
+    listen_path: &Path,
+    server_path: PathBuf,
     preparation: &'static str,
     fault: Fault,
 ) -> Arc<AtomicU32> {
-    let listener = UnixListener::bind(here).unwrap();
+    let listener = UnixListener::bind(listen_path).unwrap();
     let fault = Arc::new(Mutex::new(
         Some(fault).filter(|fault| *fault != Fault::None),
     ));
@@ -60,7 +60,7 @@ pub(crate) fn start(
         while let Ok((client, _)) = listener.accept().await {
             count.fetch_add(1, SeqCst);
             // Without a server the client finds its connection closed.
-            if let Ok(server) = UnixStream::connect(&there).await {
+            if let Ok(server) = UnixStream::connect(&server_path).await {
                 tokio::spawn(serve(client, server, preparation, Arc::clone(&fault)));
             }
         }
@@ -70,12 +70,12 @@ pub(crate) fn start(
 
 /// Like [`start`], without a fault. Setting the returned value closes the client's side of every
 /// connection, without the server noticing.
-pub(crate) fn until_cut(here: &Path, there: PathBuf) -> watch::Sender<bool> {
-    let listener = UnixListener::bind(here).unwrap();
+pub(crate) fn until_cut(listen_path: &Path, server_path: PathBuf) -> watch::Sender<bool> {
+    let listener = UnixListener::bind(listen_path).unwrap();
     let (cut, is_cut) = watch::channel(false);
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let mut server = UnixStream::connect(&there).await.unwrap();
+            let mut server = UnixStream::connect(&server_path).await.unwrap();
             let mut is_cut = is_cut.clone();
             tokio::spawn(async move {
                 let is_lost = tokio::select! {
@@ -94,12 +94,12 @@ pub(crate) fn until_cut(here: &Path, there: PathBuf) -> watch::Sender<bool> {
 
 /// Like [`start`], without a fault. Each use of the returned sender stalls the open connections
 /// without closing them, as if the server's machine had lost power and been replaced.
-pub(crate) fn until_stalled(here: &Path, there: PathBuf) -> watch::Sender<()> {
-    let listener = UnixListener::bind(here).unwrap();
+pub(crate) fn until_stalled(listen_path: &Path, server_path: PathBuf) -> watch::Sender<()> {
+    let listener = UnixListener::bind(listen_path).unwrap();
     let (stall, stalls) = watch::channel(());
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let mut server = UnixStream::connect(&there).await.unwrap();
+            let mut server = UnixStream::connect(&server_path).await.unwrap();
             let mut stalls = stalls.clone();
             stalls.borrow_and_update();
             tokio::spawn(async move {
@@ -115,14 +115,14 @@ pub(crate) fn until_stalled(here: &Path, there: PathBuf) -> watch::Sender<()> {
 }
 
 /// Like [`start`], without a fault. Each connection starts forwarding only after the given delay.
-pub(crate) fn slowly(here: &Path, there: PathBuf, after: Duration) {
-    let listener = UnixListener::bind(here).unwrap();
+pub(crate) fn slowly(listen_path: &Path, server_path: PathBuf, after: Duration) {
+    let listener = UnixListener::bind(listen_path).unwrap();
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
-            let there = there.clone();
+            let server_path = server_path.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(after).await;
-                let mut server = UnixStream::connect(&there).await.unwrap();
+                let mut server = UnixStream::connect(&server_path).await.unwrap();
                 let _ = copy_bidirectional(&mut client, &mut server).await;
             });
         }
@@ -134,11 +134,14 @@ const SEVERITY: [&[u8]; 2] = [b"SWARNING\0", b"SWARNUNG\0"];
 /// The encoding parameter in a client's startup message, and its replacement.
 const ENCODING: [&[u8]; 2] = [b"client_encoding\0UTF8\0", b"client_encoding\0KOI8\0"];
 
-fn replace(said: &mut [u8], [from, to]: [&[u8]; 2]) {
-    let mut at = 0;
-    while let Some(found) = said[at..].windows(from.len()).position(|said| said == from) {
-        at += found + to.len();
-        said[at - to.len()..at].copy_from_slice(to);
+fn replace(bytes: &mut [u8], [from, to]: [&[u8]; 2]) {
+    let mut offset = 0;
+    while let Some(position) = bytes[offset..]
+        .windows(from.len())
+        .position(|window| window == from)
+    {
+        offset += position + to.len();
+        bytes[offset - to.len()..offset].copy_from_slice(to);
     }
 }
 

@@ -89,12 +89,12 @@ impl Template {
     }
 
     pub(crate) fn get(&self, make: impl FnOnce() -> ServerDir) -> Arc<ServerDir> {
-        let mut made = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(made) = made.upgrade() {
-            return made;
+        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(shared) = shared.upgrade() {
+            return shared;
         }
         let directory = Arc::new(make());
-        *made = Arc::downgrade(&directory);
+        *shared = Arc::downgrade(&directory);
         directory
     }
 }
@@ -127,8 +127,8 @@ impl Running {
     pub(crate) fn end_by(&mut self, signal: &str) {
         if let Some(child) = &mut self.0 {
             let process = child.id().to_string();
-            let asked = Command::new("kill").args([signal, &process]).status();
-            if !asked.is_ok_and(|status| status.success()) {
+            let status = Command::new("kill").args([signal, &process]).status();
+            if !status.is_ok_and(|status| status.success()) {
                 let _ = child.kill();
             }
             let _ = child.wait();

@@ -19,9 +19,9 @@ async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
         participant.resource.tell(event);
     }
     for _ in sequences {
-        let heard = participant.hear().await;
-        let is_yes = matches!(&heard, Request::Vote { vote, .. } if *vote == YES);
-        assert!(is_yes, "{heard:?}");
+        let request = participant.hear().await;
+        let is_yes = matches!(&request, Request::Vote { vote, .. } if *vote == YES);
+        assert!(is_yes, "{request:?}");
     }
 }
 
@@ -43,8 +43,8 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
             participant.resource.tell(commit(sequence));
         }
         for _ in sequences {
-            let heard = participant.hear().await;
-            assert!(matches!(heard, Request::Done { .. }), "{heard:?}");
+            let request = participant.hear().await;
+            assert!(matches!(request, Request::Done { .. }), "{request:?}");
         }
         // A connection that was just used is not tested.
         assert!(participant.is_silent().await);
@@ -60,10 +60,10 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
 /// to fail, however many are idle or hold transactions.
 pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     let server = server().await;
-    let here = server.socket().with_file_name("link");
-    let stall = proxy::until_stalled(&here, server.socket());
+    let proxy_path = server.socket().with_file_name("link");
+    let stall = proxy::until_stalled(&proxy_path, server.socket());
     let opts = OptsBuilder::from_opts(server.opts());
-    let mut settings = settings(opts.socket(here.to_str()).into());
+    let mut settings = settings(opts.socket(proxy_path.to_str()).into());
     settings.statement_timeout = Duration::from_secs(4);
     // A survey would detect the failure first.
     settings.sweep = Duration::from_secs(3600);
@@ -82,6 +82,6 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     for sequence in [4, 6] {
         participant.end(commit(sequence)).await;
     }
-    let paid = server.query("SELECT id FROM t ORDER BY id").await;
-    assert_eq!(paid, ["1", "2", "3", "4", "6"]);
+    let rows = server.query("SELECT id FROM t ORDER BY id").await;
+    assert_eq!(rows, ["1", "2", "3", "4", "6"]);
 }

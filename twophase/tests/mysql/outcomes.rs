@@ -53,12 +53,12 @@ pub(crate) async fn a_commit_without_its_row_is_not_done() {
     participant.resource.tell(commit(1));
     let watch = participant.resource.watch();
     // A server without this fault has the row, and is done.
-    let is_there = until("it is there or missed", async || {
-        let is_there = server.number("SELECT count(*) FROM t").await == 1;
-        (is_there || watch.failure().is_some()).then_some(is_there)
+    let has_row = until("it is there or missed", async || {
+        let has_row = server.number("SELECT count(*) FROM t").await == 1;
+        (has_row || watch.failure().is_some()).then_some(has_row)
     })
     .await;
-    if !is_there {
+    if !has_row {
         let failure = watch.failure().unwrap();
         assert!(failure.contains("is missing"), "{failure}");
         server.kill();
@@ -97,8 +97,8 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     server.run("CREATE USER clerk@localhost").await;
     server.run("GRANT ALL ON bank.* TO clerk@localhost").await;
     server.let_recover("clerk").await;
-    let clerk = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
-    let mut participant = Participant::start(clerk.clone()).await;
+    let clerk_options = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
+    let mut participant = Participant::start(clerk_options.clone()).await;
     assert_eq!(participant.found().await, []);
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
@@ -109,7 +109,7 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     assert!(failure.contains("read-only"), "{failure}");
     drop(participant);
 
-    let mut participant = Participant::start(clerk).await;
+    let mut participant = Participant::start(clerk_options).await;
     assert_eq!(participant.found().await, []);
     for sequence in [1, 2] {
         participant.resource.tell(commit(sequence));
@@ -177,11 +177,11 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);
-    let (mut asked, mut paid) = (0, BTreeSet::new());
+    let (mut attempts, mut committed) = (0, BTreeSet::new());
     until("a payment reaches the new primary", async || {
         for _ in 0..20 {
-            asked += 1;
-            let (transaction, work) = (t(asked), insert(asked).into());
+            attempts += 1;
+            let (transaction, work) = (t(attempts), insert(attempts).into());
             let event = Event::Prepare { transaction, work };
             participant.resource.tell(event);
             let vote = loop {
@@ -191,11 +191,11 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
                 }
             };
             if vote == YES {
-                participant.resource.tell(commit(asked));
-                paid.insert(transaction);
+                participant.resource.tell(commit(attempts));
+                committed.insert(transaction);
             }
         }
-        if asked == 20 {
+        if attempts == 20 {
             switch_over(&old, &new, &link).await;
         }
         (new.number("SELECT count(*) FROM t").await > 0).then_some(())
@@ -204,12 +204,12 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     // Each transaction is either in the database or listed as unsettled.
     let watch = participant.resource.watch();
     until("nothing is forgotten", async || {
-        let there = new.query("SELECT id FROM t").await;
-        let there = there.iter().map(|id| t(id.parse().unwrap()));
-        let listed = watch.unsettled();
-        let listed = listed.iter().map(|one| one.transaction);
-        let known: BTreeSet<_> = there.chain(listed).collect();
-        (known == paid).then_some(())
+        let present = new.query("SELECT id FROM t").await;
+        let present = present.iter().map(|id| t(id.parse().unwrap()));
+        let reported = watch.unsettled();
+        let reported = reported.iter().map(|entry| entry.transaction);
+        let accounted_for: BTreeSet<_> = present.chain(reported).collect();
+        (accounted_for == committed).then_some(())
     })
     .await;
 }
@@ -231,9 +231,9 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
 
     // Create the marker table on the new server, as replication would.
     drop(Participant::start(new.opts()).await);
-    let listed: Vec<(i64, i64, i64, String)> =
+    let prepared: Vec<(i64, i64, i64, String)> =
         old.connection().await.query("XA RECOVER").await.unwrap();
-    let name = &listed[0].3;
+    let name = &prepared[0].3;
     let mut replication = new.connection().await;
     for sql in [
         format!("XA START '{name}'"),
@@ -252,8 +252,8 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
     assert_eq!(new.number("SELECT count(*) FROM t").await, 1);
     assert_eq!(old.number("SELECT count(*) FROM t").await, 0);
     for mut other in others {
-        let answer = other.query_drop("SELECT 1").await;
-        answer.expect("nobody has ended it");
+        let response = other.query_drop("SELECT 1").await;
+        response.expect("nobody has ended it");
     }
 }
 
@@ -290,12 +290,12 @@ pub(crate) async fn a_restored_dump_is_noticed() {
         operator.query_drop(restore).await.unwrap();
     }
     until("the second is listed", async || {
-        let listed = participant.resource.watch().unsettled();
-        let listed: Vec<_> = listed
+        let reported = participant.resource.watch().unsettled();
+        let reported: Vec<_> = reported
             .iter()
-            .map(|one| (one.transaction, one.why))
+            .map(|entry| (entry.transaction, entry.why))
             .collect();
-        (listed == [(t(2), Discrepancy::Lost)]).then_some(())
+        (reported == [(t(2), Discrepancy::Lost)]).then_some(())
     })
     .await;
 }
@@ -317,9 +317,9 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     }
     let state = participant.resource.checkpoint();
     // A restart is detected by the server's start time, in whole seconds.
-    let began = Instant::now();
+    let started_at = Instant::now();
     until("a restart has a second of its own", async || {
-        (began.elapsed() >= Duration::from_secs(2)).then_some(())
+        (started_at.elapsed() >= Duration::from_secs(2)).then_some(())
     })
     .await;
     server.kill();
@@ -336,14 +336,14 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
 /// transactions. The replacement participant finishes them.
 pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
     let server = server().await;
-    let here = server.socket().with_file_name("link");
-    let cut = proxy::until_cut(&here, server.socket());
+    let proxy_path = server.socket().with_file_name("link");
+    let cut = proxy::until_cut(&proxy_path, server.socket());
     let mut settings = settings(server.opts());
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
     let direct = settings.clone();
     let opts = OptsBuilder::from_opts(server.opts());
-    settings.database = opts.socket(here.to_str()).into();
+    settings.database = opts.socket(proxy_path.to_str()).into();
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found().await, []);
     // This holds even if the work raises the connection's idle timeout to hours.
@@ -372,8 +372,8 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     // While the participant runs, its connections hold their prepared transactions.
     drop(participant);
     let mut operator = server.connection().await;
-    let listed: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
-    for (.., name) in listed {
+    let prepared: Vec<(i64, i64, i64, String)> = operator.query("XA RECOVER").await.unwrap();
+    for (.., name) in prepared {
         let verb = match name.ends_with(":1") {
             true => "ROLLBACK",
             false => "COMMIT",
@@ -394,20 +394,20 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
             .resource
             .tell(Event::Recovered { transaction, redo });
     }
-    for (event, why, outcome) in [
+    for (event, discrepancy, outcome) in [
         (commit(1), Discrepancy::Missing, Outcome::Commit),
         (abort(2), Discrepancy::Committed, Outcome::Abort),
     ] {
         participant.resource.tell(event);
-        let listed = unsettled(&participant).await;
-        assert_eq!(listed.why, why);
+        let reported = unsettled(&participant).await;
+        assert_eq!(reported.why, discrepancy);
         assert!(
             participant
                 .resource
                 .watch()
-                .settle(listed.transaction, outcome)
+                .settle(reported.transaction, outcome)
         );
-        participant.done(listed.transaction).await;
+        participant.done(reported.transaction).await;
         assert_eq!(participant.resource.watch().unsettled(), []);
     }
 }

@@ -65,12 +65,12 @@ pub(crate) async fn server_with(options: &[&str]) -> Server {
 
 /// The address of a proxy that injects a fault before the server.
 pub(crate) fn past(fault: Fault, server: &Server) -> Opts {
-    let there = server.socket();
-    let here = there.with_file_name("proxy");
-    let _ = std::fs::remove_file(&here);
-    proxy::start(&here, there, "XA PREPARE", fault);
+    let server_path = server.socket();
+    let proxy_path = server_path.with_file_name("proxy");
+    let _ = std::fs::remove_file(&proxy_path);
+    proxy::start(&proxy_path, server_path, "XA PREPARE", fault);
     let opts = OptsBuilder::from_opts(server.opts());
-    opts.socket(here.to_str()).into()
+    opts.socket(proxy_path.to_str()).into()
 }
 
 pub(crate) fn insert(id: u64) -> String {

@@ -34,8 +34,8 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
         .await;
     let rejected = Mysql::start(settings(server.opts()), Script).await;
     let rejected = rejected.map(drop).unwrap_err();
-    let named = matches!(&rejected, MysqlError::NotTransactional(tables) if tables == "log");
-    assert!(named, "{rejected}");
+    let names_table = matches!(&rejected, MysqlError::NotTransactional(tables) if tables == "log");
+    assert!(names_table, "{rejected}");
     server.run("ALTER TABLE bank.log ENGINE = InnoDB").await;
     assert_eq!(Participant::start(server.opts()).await.found().await, []);
 }
@@ -120,14 +120,14 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
     server.run("CREATE USER clerk@localhost").await;
     let rights = "GRANT SELECT, INSERT, UPDATE, DELETE ON bank.* TO clerk@localhost";
     server.run(rights).await;
-    let clerk = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
+    let clerk_options = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
     if is_mysql() {
-        let rejected = Mysql::start(settings(clerk.clone()), Script).await;
+        let rejected = Mysql::start(settings(clerk_options.clone()), Script).await;
         let rejected = rejected.map(drop).unwrap_err().to_string();
         assert!(rejected.contains("GRANT XA_RECOVER_ADMIN"), "{rejected}");
     }
     server.let_recover("clerk").await;
-    let rejected = Mysql::start(settings(clerk.clone()), Script).await;
+    let rejected = Mysql::start(settings(clerk_options.clone()), Script).await;
     let Err(MysqlError::NoMarkers { why, make }) = rejected else {
         panic!("{rejected:?}");
     };
@@ -135,13 +135,13 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
     let mut administrator = server.connection().await;
     administrator.query_drop(make).await.unwrap();
 
-    let mut participant = Participant::start(clerk).await;
+    let mut participant = Participant::start(clerk_options).await;
     assert_eq!(participant.found().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
-    let nowhere = Opts::from_url(&server.url_as("root", "")).unwrap();
-    let rejected = Mysql::start(settings(nowhere), Script).await;
+    let no_database = Opts::from_url(&server.url_as("root", "")).unwrap();
+    let rejected = Mysql::start(settings(no_database), Script).await;
     assert!(
         matches!(rejected, Err(MysqlError::NoDatabase)),
         "{rejected:?}"
@@ -166,14 +166,17 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     server.restart().await;
 
     let mut participant = Participant::start(server.opts()).await;
-    let mut found = participant.found().await;
-    found.sort_unstable();
-    assert_eq!(found, [t(1), t(2), t(3)]);
+    let mut discovered = participant.found().await;
+    discovered.sort_unstable();
+    assert_eq!(discovered, [t(1), t(2), t(3)]);
     participant.end(commit(1)).await;
     participant.end(abort(2)).await;
-    let left = participant.resource.watch().prepared().await.unwrap();
-    let left: Vec<_> = left.iter().map(|left| left.transaction).collect();
-    assert_eq!(left, [t(3)]);
+    let prepared = participant.resource.watch().prepared().await.unwrap();
+    let prepared: Vec<_> = prepared
+        .iter()
+        .map(|prepared| prepared.transaction)
+        .collect();
+    assert_eq!(prepared, [t(3)]);
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     assert_eq!(server.prepared().await, 2);
     // An outcome that arrives while the server is down is applied after its restart.
@@ -225,18 +228,21 @@ pub(crate) async fn two_participants_share_a_database() {
 /// the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let server = server().await;
-    let mut one = Participant::start(server.opts()).await;
+    let mut first = Participant::start(server.opts()).await;
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
-    let mut two = Participant::start_with(settings).await;
-    assert_eq!((one.found().await, two.found().await), (vec![], vec![]));
-    assert_eq!(one.prepare(1, &insert(1)).await, YES);
-    let rejected = words(two.prepare(2, &insert(2)).await);
+    let mut second = Participant::start_with(settings).await;
+    assert_eq!(
+        (first.found().await, second.found().await),
+        (vec![], vec![])
+    );
+    assert_eq!(first.prepare(1, &insert(1)).await, YES);
+    let rejected = words(second.prepare(2, &insert(2)).await);
     assert!(rejected.contains("node 2 of this cluster"), "{rejected}");
-    assert!(two.is_silent().await);
+    assert!(second.is_silent().await);
     // The second participant takes over the name, as it would after a restart.
-    drop(one);
-    assert_eq!(two.found().await, [t(1)]);
-    two.end(commit(1)).await;
+    drop(first);
+    assert_eq!(second.found().await, [t(1)]);
+    second.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

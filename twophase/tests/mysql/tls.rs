@@ -17,12 +17,12 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
         let query = query.replace("DIR", &dir);
         format!("mysql://bank:secret@{host}:{port}/bank?{query}")
     };
-    let (named, unnamed) = ("127.0.0.1", "localhost");
+    let (certified_host, unnamed) = ("127.0.0.1", "localhost");
 
     // The tests build rustls so that it picks no provider by itself, as in a program that links
     // two. This must come before `parse`, which also installs one, in this whole test program.
     assert!(CryptoProvider::get_default().is_none());
-    let opts = Opts::from_url(&url(named, "require_ssl=true&verify_ca=false"));
+    let opts = Opts::from_url(&url(certified_host, "require_ssl=true&verify_ca=false"));
     let mut participant = Participant::start(opts.unwrap()).await;
     participant.found().await;
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
@@ -37,33 +37,33 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     let identity = "ssl-mode=VERIFY_IDENTITY&ssl-ca=DIR/ca.pem";
     for (host, query) in [
         (unnamed, "ssl-mode=REQUIRED"),
-        (named, "ssl-mode=VERIFY_CA&ssl-ca=DIR/ca.pem"),
-        (named, identity),
+        (certified_host, "ssl-mode=VERIFY_CA&ssl-ca=DIR/ca.pem"),
+        (certified_host, identity),
     ] {
         connect(host, query).await.expect(query);
     }
     for (host, query, error) in [
         (unnamed, identity, "not valid for name"),
-        (named, "ssl-mode=VERIFY_IDENTITY", "UnknownIssuer"),
-        (named, "ssl-ca=DIR/other-ca.pem", "UnknownIssuer"),
+        (certified_host, "ssl-mode=VERIFY_IDENTITY", "UnknownIssuer"),
+        (certified_host, "ssl-ca=DIR/other-ca.pem", "UnknownIssuer"),
         (
-            named,
+            certified_host,
             "ssl-mode=REQUIRED&ssl-ca=DIR/other-ca.pem",
             "UnknownIssuer",
         ),
-        (named, "ssl-mode=DISABLED", "Access denied"),
+        (certified_host, "ssl-mode=DISABLED", "Access denied"),
     ] {
         let rejected = connect(host, query).await.expect_err(query).to_string();
         assert!(rejected.contains(error), "{query}: {rejected}");
     }
     server.run("ALTER USER bank@'127.0.0.1' REQUIRE X509").await;
-    assert!(connect(named, identity).await.is_err());
+    assert!(connect(certified_host, identity).await.is_err());
     let mutual = format!("{identity}&ssl-cert=DIR/client.pem&ssl-key=DIR/client.key");
-    connect(named, &mutual).await.unwrap();
+    connect(certified_host, &mutual).await.unwrap();
 
     // The native client accepts these certificates. The client library cannot be made to.
     let error = async |query: &str| {
-        let error = connect(named, query).await.expect_err(query);
+        let error = connect(certified_host, query).await.expect_err(query);
         mysql::MysqlError::from(error).to_string()
     };
     certificates::self_sign(dir.as_ref(), |_| {});

@@ -12,11 +12,11 @@ async fn bank() -> Bank<postgres_servers::Server, servers::Server> {
 
 /// Both servers reject the example's connections without TLS.
 pub(crate) async fn a_payment_commits_over_tls() {
-    let (pays, _) = postgres_servers::Server::with_tls().await;
+    let (payer, _) = postgres_servers::Server::with_tls().await;
     let (is_paid, _) = servers::Server::with_tls().await;
-    let bank = Bank::open(pays, is_paid);
-    let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
-    paying.await.unwrap();
+    let bank = Bank::open(payer, is_paid);
+    let payment = tokio::task::spawn_blocking(bank.payer("rent", 250));
+    payment.await.unwrap();
     bank.audit(&[("rent".to_owned(), 250)].into()).await;
 }
 

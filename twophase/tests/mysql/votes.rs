@@ -20,9 +20,12 @@ pub(crate) async fn work_is_voted_as_it_ends() {
     assert_eq!(participant.found().await, []);
 
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
-    let held = participant.resource.watch().prepared().await.unwrap();
-    let held: Vec<_> = held.iter().map(|held| held.transaction).collect();
-    assert_eq!(held, [t(1)]);
+    let prepared = participant.resource.watch().prepared().await.unwrap();
+    let prepared: Vec<_> = prepared
+        .iter()
+        .map(|prepared| prepared.transaction)
+        .collect();
+    assert_eq!(prepared, [t(1)]);
     participant.end(commit(1)).await;
     participant.end(commit(1)).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
@@ -255,11 +258,11 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
         insert(3)
     );
     // Avoid innodb_trx: the server refreshes that table only when no client has read it for 0.1 s.
-    let waits = "SELECT variable_value FROM /*M! information_schema.global_status */ \
+    let lock_waits_sql = "SELECT variable_value FROM /*M! information_schema.global_status */ \
                  /*!80000 performance_schema.global_status */ \
                  WHERE variable_name = 'innodb_row_lock_current_waits'";
     let meets = async {
-        while server.number(waits).await == 0 {
+        while server.number(lock_waits_sql).await == 0 {
             tokio::task::yield_now().await;
         }
         other.query_drop(change(1)).await.unwrap();

@@ -111,14 +111,14 @@ impl Database for Pair {
 
 impl Bank<Pair, Pair> {
     /// Injects one of ten faults, and returns its kind.
-    async fn strike(&mut self, which: usize) -> &'static str {
-        let (victim, name) = match which % 10 {
+    async fn inject_fault(&mut self, fault: usize) -> &'static str {
+        let (victim, name) = match fault % 10 {
             0 => (Victim::Node(COORDINATOR), "coordinator"),
             2 | 3 => (Victim::Node(PAYS), "participants"),
             5 | 6 => (Victim::Node(IS_PAID), "participants"),
             4 => (Victim::Server(PAYS), "servers"),
             1 | 7 | 9 => (Victim::Server(IS_PAID), "servers"),
-            _ if (which / 10).is_multiple_of(2) => {
+            _ if (fault / 10).is_multiple_of(2) => {
                 self.pays.fail_over().await;
                 return "synchronous failovers";
             }
@@ -135,9 +135,9 @@ impl Bank<Pair, Pair> {
     /// The transactions that a participant is in doubt about. Only an operator can end one that
     /// waits for no node.
     fn in_doubt(&self, node: NodeId) -> BTreeSet<String> {
-        let listed = self.nodes.ask(&["in-doubt", &node.to_string()]);
-        let listed = listed.unwrap_or_else(|why| panic!("{why}"));
-        let names = listed.lines().filter_map(|line| line.split(' ').next());
+        let in_doubt = self.nodes.ask(&["in-doubt", &node.to_string()]);
+        let in_doubt = in_doubt.unwrap_or_else(|error| panic!("{error}"));
+        let names = in_doubt.lines().filter_map(|line| line.split(' ').next());
         names.map(str::to_owned).collect()
     }
 }
@@ -151,11 +151,11 @@ fn config_of(sockets: [&Path; 2]) -> Config {
 
 /// The address names the standby first: it responds, and can do nothing before it is promoted.
 pub(crate) async fn of_several_servers_the_primary_is_used() {
-    for wanted in [TargetSessionAttrs::Any, TargetSessionAttrs::ReadWrite] {
+    for attributes in [TargetSessionAttrs::Any, TargetSessionAttrs::ReadWrite] {
         let mut pair = Pair::start(true).await;
         pair.query("CREATE TABLE t (id int)").await;
         let mut config = config_of([pair.standby.socket(), pair.primary.socket()]);
-        config.target_session_attrs(wanted);
+        config.target_session_attrs(attributes);
         let mut participant = Participant::start(config.clone()).await;
         participant.found().await;
         for sequence in [1, 2] {
@@ -189,8 +189,8 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
     std::fs::create_dir(&slow).unwrap();
     // With two servers, the second is tried after a quarter of this timeout.
     let statement_timeout = Duration::from_secs(12);
-    let there = pair.primary.socket().join(name);
-    proxy::slowly(&slow.join(name), there, statement_timeout / 3);
+    let server_path = pair.primary.socket().join(name);
+    proxy::slowly(&slow.join(name), server_path, statement_timeout / 3);
     let vote = async |cluster: ClusterId, config: Config| {
         let mut settings = Settings::new(config, cluster);
         settings.statement_timeout = statement_timeout;
@@ -301,18 +301,18 @@ pub(crate) async fn a_stopped_server_among_several_stops_no_start() {
     one_of_two_is_silent(1_024).await;
 }
 
-/// `room` is the backlog of a listener that accepts nothing.
-async fn one_of_two_is_silent(room: u32) {
+/// `backlog` is the backlog of a listener that accepts nothing.
+async fn one_of_two_is_silent(backlog: u32) {
     let mut standby = Server::start(8).await;
     standby.kill();
     std::fs::write(standby.socket().join("data/standby.signal"), "").unwrap();
     standby.restart().await;
     let lost = TcpSocket::new_v4().unwrap();
     lost.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let lost = lost.listen(room).unwrap();
+    let lost = lost.listen(backlog).unwrap();
     let address = lost.local_addr().unwrap();
     let mut queue = Vec::new();
-    while room == 1
+    while backlog == 1
         && let Ok(queued) = timeout(Duration::from_millis(500), TcpStream::connect(address)).await
     {
         queue.push(queued.unwrap());
@@ -361,8 +361,13 @@ pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     let server = Server::with_table().await;
     let (dir, name) = (server.socket().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&dir).unwrap();
-    let there = server.socket().join(name);
-    proxy::start(&dir.join(name), there, "COMMIT PREPARED", Fault::Stalls);
+    let server_path = server.socket().join(name);
+    proxy::start(
+        &dir.join(name),
+        server_path,
+        "COMMIT PREPARED",
+        Fault::Stalls,
+    );
     let mut settings = Settings::new(server.config_at(&dir), ClusterId(7));
     // Any wait for a further response lasts longer than this test.
     settings.statement_timeout = TIMEOUT * 10;
@@ -412,9 +417,9 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     .await;
     client.batch_execute("ROLLBACK").await.unwrap();
     for _ in 1..=3 {
-        let heard = participant.hear().await;
-        let is_yes = matches!(&heard, Request::Vote { vote, .. } if *vote == YES);
-        assert!(is_yes, "{heard:?}");
+        let request = participant.hear().await;
+        let is_yes = matches!(&request, Request::Vote { vote, .. } if *vote == YES);
+        assert!(is_yes, "{request:?}");
     }
     stall.send(()).unwrap();
     let rejected = words(participant.prepare(4, INSERT).await);
@@ -425,29 +430,32 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
 /// Makes `PAYMENTS` payments, 60 by default, and injects a fault at every tenth.
 pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     let mut bank = Bank::open(Pair::start(true).await, Pair::start(false).await);
-    let mut paying = Payments::default();
+    let mut payments = Payments::default();
     let (mut names, mut strikes) = (BTreeMap::new(), BTreeMap::new());
-    while let Some((name, paid)) = paying.next(&bank).await {
-        names.extend(paid.by.map(|transaction| (transaction, name)));
-        if paying.ended.is_multiple_of(10) {
-            let at = paying.ended / 10 - 1;
+    while let Some((name, receipt)) = payments.next(&bank).await {
+        names.extend(receipt.by.map(|transaction| (transaction, name)));
+        if payments.ended.is_multiple_of(10) {
+            let round = payments.ended / 10 - 1;
             // A short run begins with the failovers.
-            let which = match paying.count {
-                ..100 => [8, 18, 0, 1, 3, 4][at % 6],
-                _ => at,
+            let fault = match payments.count {
+                ..100 => [8, 18, 0, 1, 3, 4][round % 6],
+                _ => round,
             };
-            *strikes.entry(bank.strike(which).await).or_insert(0) += 1;
+            *strikes.entry(bank.inject_fault(fault).await).or_insert(0) += 1;
         }
     }
-    let [pays, is_paid] = bank.made().await;
-    assert_eq!(pays, paying.begun, "a synchronous standby has everything");
-    let mut lost = paying.begun;
+    let [payer, is_paid] = bank.made().await;
+    assert_eq!(
+        payer, payments.begun,
+        "a synchronous standby has everything"
+    );
+    let mut lost = payments.begun;
     lost.retain(|name, amount| is_paid.get(name) != Some(amount));
-    let listed = until(&format!("{lost:?} are listed"), async || {
-        Some(bank.in_doubt(IS_PAID)).filter(|listed| listed.len() == lost.len())
+    let in_doubt = until(&format!("{lost:?} are listed"), async || {
+        Some(bank.in_doubt(IS_PAID)).filter(|in_doubt| in_doubt.len() == lost.len())
     })
     .await;
-    for name in listed
+    for name in in_doubt
         .iter()
         .filter_map(|transaction| names.get(transaction))
     {
@@ -457,7 +465,7 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     println!(
         "{} payments; faults: {strikes:?}; lost by asynchronous failovers and listed: {}; sums \
          conserved, nothing left prepared",
-        paying.ended,
+        payments.ended,
         lost.len()
     );
 }

@@ -20,10 +20,10 @@ use twophase::{
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
 
-fn listed(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
-    let listed = participant.resource.watch().unsettled();
-    let listed = listed.iter().map(|one| (one.transaction, one.why));
-    listed.collect()
+fn discrepancies(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
+    let reported = participant.resource.watch().unsettled();
+    let reported = reported.iter().map(|entry| (entry.transaction, entry.why));
+    reported.collect()
 }
 
 /// Waits for a survey that began after this call, which finds the transactions prepared so far.
@@ -69,7 +69,7 @@ codec! {
 }
 
 /// After one more commit, a participant that remembers this many forgets the oldest.
-const MANY: u64 = 5_119;
+const REMEMBERED_MAX: u64 = 5_119;
 
 /// The name under which the only participant in its database may have prepared it.
 const MARK: &str = "INSERT INTO atomic_commit_outcome \
@@ -91,13 +91,13 @@ fn encode(saved: &Saved) -> Bytes {
 /// evicted it. If it was the oldest, more may have been lost.
 pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
     let server = server_with_role().await;
-    for (lost, forgotten, why) in [
+    for (lost, forgotten, discrepancy) in [
         (10_000, vec![], Discrepancy::Lost),
         (20_000, vec![t(1)], Discrepancy::LostAndOlder),
     ] {
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
         participant.found().await;
-        let last = lost + MANY - 1;
+        let last = lost + REMEMBERED_MAX - 1;
         let saved = Saved::Commits {
             // The history of a different server.
             history: format!("9{}", history(&mut participant)),
@@ -107,15 +107,15 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         let mark = format!("{MARK}({}, {last}) n", lost + 1);
         server.query(&mark).await;
         participant.resource.restore(encode(&saved));
-        let expected = [(t(lost), why)];
+        let expected = [(t(lost), discrepancy)];
         until("it is listed", async || {
-            (listed(&participant) == expected).then_some(())
+            (discrepancies(&participant) == expected).then_some(())
         })
         .await;
         assert_eq!(participant.prepare(last + 1, INSERT).await, YES);
         participant.end(commit(last + 1)).await;
         survey(&server, &mut participant, 90_000).await;
-        assert_eq!(listed(&participant), expected);
+        assert_eq!(discrepancies(&participant), expected);
 
         let state = participant.resource.checkpoint();
         drop(participant);
@@ -123,11 +123,11 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         participant.found().await;
         participant.resource.restore(state);
         survey(&server, &mut participant, 90_001).await;
-        assert_eq!(listed(&participant), expected);
+        assert_eq!(discrepancies(&participant), expected);
         assert!(participant.resource.settle(t(lost), Outcome::Commit));
         participant.done(t(lost)).await;
         survey(&server, &mut participant, 90_002).await;
-        assert_eq!(listed(&participant), []);
+        assert_eq!(discrepancies(&participant), []);
     }
 }
 
@@ -137,7 +137,7 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found().await;
-    let (first, last) = (2, MANY + 1);
+    let (first, last) = (2, REMEMBERED_MAX + 1);
     let state = encode(&Saved::Commits {
         history: history(&mut participant),
         order: (first..=last).map(t).collect(),
@@ -147,8 +147,8 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     participant.resource.restore(state.clone());
     assert_eq!(participant.prepare(last + 1, INSERT).await, YES);
     let (transaction, redo) = (t(last + 1), participant.redo.clone());
-    let again = Event::Commit { transaction, redo };
-    participant.end(again.clone()).await;
+    let replayed = Event::Commit { transaction, redo };
+    participant.end(replayed.clone()).await;
     // All obsolete rows are deleted immediately.
     let unneeded = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
     until("rows are deleted", async || {
@@ -162,19 +162,19 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
     participant.found().await;
     participant.resource.restore(state);
-    participant.end(again).await;
+    participant.end(replayed).await;
     survey(&server, &mut participant, 90_000).await;
-    assert_eq!(listed(&participant), []);
+    assert_eq!(discrepancies(&participant), []);
 }
 
 /// Where no row proves a commit, a server that has taken over is not asked about commits that it
 /// confirmed itself, and settled transactions stay settled.
 pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     let mut server = server_with_role().await;
-    let mut unhurried = settings(&server, "app");
+    let mut rare_sweeps = settings(&server, "app");
     // No survey runs until the one requested below.
-    unhurried.sweep = Duration::from_secs(3600);
-    let mut participant = Participant::start_with(unhurried).await;
+    rare_sweeps.sweep = Duration::from_secs(3600);
+    let mut participant = Participant::start_with(rare_sweeps).await;
     participant.found().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert_ne!(participant.redo, "row", "there is a table");
@@ -190,10 +190,10 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     participant.resource.restore(state);
     let lost = [(t(1), Discrepancy::Lost)];
     until("something is listed", async || {
-        (!listed(&participant).is_empty()).then_some(())
+        (!discrepancies(&participant).is_empty()).then_some(())
     })
     .await;
-    assert_eq!(listed(&participant), lost);
+    assert_eq!(discrepancies(&participant), lost);
     let state = participant.news().await;
     drop(participant);
 
@@ -203,11 +203,11 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     assert_eq!(participant.prepare(3, INSERT).await, YES);
     participant.end(commit(3)).await;
     survey(&server, &mut participant, 10).await;
-    assert_eq!(listed(&participant), lost);
+    assert_eq!(discrepancies(&participant), lost);
     assert!(participant.resource.settle(t(1), Outcome::Commit));
     participant.done(t(1)).await;
     survey(&server, &mut participant, 11).await;
-    assert_eq!(listed(&participant), []);
+    assert_eq!(discrepancies(&participant), []);
 }
 
 /// A server discards the status of old transaction IDs. Advising the operator to redo such a
@@ -220,18 +220,18 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     let redo = String::from_utf8(participant.redo.to_vec()).unwrap();
     participant.end(commit(1)).await;
     // A new server has no status of the numbers that it has used for itself.
-    let (_, past) = redo.split_once(' ').unwrap();
-    let (transaction, redo) = (t(2), Bytes::from(format!("100 {past}")));
+    let (_, rest) = redo.split_once(' ').unwrap();
+    let (transaction, redo) = (t(2), Bytes::from(format!("100 {rest}")));
     let old = Event::Commit { transaction, redo };
     participant.resource.tell(old);
     let unproven = [(transaction, Discrepancy::Unproven)];
     until("it is listed", async || {
-        (listed(&participant) == unproven).then_some(())
+        (discrepancies(&participant) == unproven).then_some(())
     })
     .await;
     assert!(participant.resource.settle(transaction, Outcome::Commit));
     participant.done(transaction).await;
-    assert_eq!(listed(&participant), []);
+    assert_eq!(discrepancies(&participant), []);
     // From then on the log does not repeat its commit.
     participant.news().await;
 }
@@ -278,13 +278,13 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     }
     let reversed = [(transaction, Discrepancy::Committed)];
     until("it is listed", async || {
-        (listed(&participant) == reversed).then_some(())
+        (discrepancies(&participant) == reversed).then_some(())
     })
     .await;
     assert!(participant.is_silent().await);
     assert!(participant.resource.settle(transaction, Outcome::Abort));
     participant.done(transaction).await;
-    assert_eq!(listed(&participant), []);
+    assert_eq!(discrepancies(&participant), []);
 }
 
 /// An administrator has rolled the transaction back, and its work is undone in the other databases
@@ -299,7 +299,7 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     }
     participant.resource.tell(commit(1));
     until("it is listed", async || {
-        (listed(&participant) == [(t(1), Discrepancy::Missing)]).then_some(())
+        (discrepancies(&participant) == [(t(1), Discrepancy::Missing)]).then_some(())
     })
     .await;
     assert!(participant.resource.settle(t(1), Outcome::Abort));
@@ -312,16 +312,16 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     participant.found().await;
     participant.resource.restore(state);
     survey(&server, &mut participant, 90_000).await;
-    assert_eq!(listed(&participant), []);
+    assert_eq!(discrepancies(&participant), []);
 }
 
 /// A transaction that may have been committed and forgotten is listed, and an administrator ends it
 /// in the database.
-async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -> Participant {
-    let mut unhurried = settings(server, role);
+async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) -> Participant {
+    let mut rare_sweeps = settings(server, role);
     // The participant surveys once at startup, and once when its state is restored.
-    unhurried.sweep = Duration::from_secs(3600);
-    let mut participant = Participant::start_with(unhurried.clone()).await;
+    rare_sweeps.sweep = Duration::from_secs(3600);
+    let mut participant = Participant::start_with(rare_sweeps.clone()).await;
     participant.found().await;
     assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     let state = encode(&Saved::Commits {
@@ -330,14 +330,14 @@ async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -
         forgotten: vec![t(9)],
     });
     drop(participant);
-    let mut participant = Participant::start_with(unhurried).await;
+    let mut participant = Participant::start_with(rare_sweeps).await;
     assert_eq!(participant.found().await, [t(sequence)]);
     participant.resource.restore(state);
     assert_eq!(participant.found().await, [t(sequence)]);
     participant.resource.tell(abort(sequence));
     let forgotten = [(t(sequence), Discrepancy::Forgotten)];
     until("it is listed", async || {
-        (listed(&participant) == forgotten).then_some(())
+        (discrepancies(&participant) == forgotten).then_some(())
     })
     .await;
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
@@ -351,14 +351,14 @@ async fn ended_by_hand(server: &Server, role: &str, sequence: u64, verb: &str) -
 pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
-        let mut participant = ended_by_hand(&server, "app", sequence, verb).await;
+        let mut participant = end_manually(&server, "app", sequence, verb).await;
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         assert!(participant.is_silent().await);
         let forgotten = [(t(sequence), Discrepancy::Forgotten)];
-        assert_eq!(listed(&participant), forgotten);
+        assert_eq!(discrepancies(&participant), forgotten);
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         participant.done(t(sequence)).await;
-        assert_eq!(listed(&participant), []);
+        assert_eq!(discrepancies(&participant), []);
     }
 }
 
@@ -367,19 +367,25 @@ pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
 pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
     let server = server_with_role().await;
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
-        let mut participant = ended_by_hand(&server, "bank", sequence, verb).await;
+        let mut participant = end_manually(&server, "bank", sequence, verb).await;
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         if verb == "ROLLBACK" {
-            let news = participant.news().await;
-            assert_eq!(listed(&participant), [(t(sequence), Discrepancy::Missing)]);
+            let next_report = participant.news().await;
+            assert_eq!(
+                discrepancies(&participant),
+                [(t(sequence), Discrepancy::Missing)]
+            );
             drop(participant);
             participant = Participant::start_with(settings(&server, "bank")).await;
             participant.found().await;
-            participant.resource.restore(news);
-            assert_eq!(listed(&participant), [(t(sequence), Discrepancy::Lost)]);
+            participant.resource.restore(next_report);
+            assert_eq!(
+                discrepancies(&participant),
+                [(t(sequence), Discrepancy::Lost)]
+            );
             assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         }
         participant.done(t(sequence)).await;
-        assert_eq!(listed(&participant), []);
+        assert_eq!(discrepancies(&participant), []);
     }
 }

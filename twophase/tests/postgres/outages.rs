@@ -94,9 +94,9 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     .await;
     begin(&mut participant, 2, INSERT);
     participant.resource.tell(abort(2));
-    let heard = participant.hear().await;
-    let Request::Vote { transaction, vote } = heard else {
-        panic!("{heard:?}");
+    let request = participant.hear().await;
+    let Request::Vote { transaction, vote } = request else {
+        panic!("{request:?}");
     };
     assert_eq!((transaction, words(vote)), (t(2), "given up".to_owned()));
     participant.done(t(2)).await;
@@ -124,9 +124,9 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     })
     .await;
     begin(&mut participant, 2, INSERT);
-    let mut votes = [participant.hear().await, participant.hear().await].map(|heard| {
-        let Request::Vote { transaction, vote } = heard else {
-            panic!("{heard:?}");
+    let mut votes = [participant.hear().await, participant.hear().await].map(|request| {
+        let Request::Vote { transaction, vote } = request else {
+            panic!("{request:?}");
         };
         (transaction, vote)
     });
@@ -142,17 +142,17 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
 /// in turn.
 pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let server = Server::start(8).await;
-    let mut one = Participant::start(server.config()).await;
-    one.found().await;
+    let mut first = Participant::start(server.config()).await;
+    first.found().await;
     let (config, connections) = counted(&server);
-    let mut two = Participant::start(config).await;
-    two.found().await;
+    let mut second = Participant::start(config).await;
+    second.found().await;
     let before = connections.load(SeqCst);
-    (1..=10).for_each(|sequence| begin(&mut two, sequence, INSERT));
+    (1..=10).for_each(|sequence| begin(&mut second, sequence, INSERT));
     for _ in 1..=10 {
-        let heard = two.hear().await;
-        let Request::Vote { vote, .. } = heard else {
-            panic!("{heard:?}");
+        let request = second.hear().await;
+        let Request::Vote { vote, .. } = request else {
+            panic!("{request:?}");
         };
         let rejected = words(vote);
         assert!(rejected.contains("start_as"), "{rejected}");
@@ -188,28 +188,28 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
 
     settings.database = server.config();
     let mut participant = Participant::start_with(settings).await;
-    let found = tokio::time::timeout(TIMEOUT, async {
+    let discovered = tokio::time::timeout(TIMEOUT, async {
         loop {
             // The participant reports nothing while another connection holds its name.
-            let found = participant.found().await;
-            if !found.is_empty() {
-                return found;
+            let discovered = participant.found().await;
+            if !discovered.is_empty() {
+                return discovered;
             }
         }
     });
-    assert_eq!(found.await.expect("it gets the name"), [t(1)]);
+    assert_eq!(discovered.await.expect("it gets the name"), [t(1)]);
     participant.end(commit(1)).await;
 }
 
 /// The previous process exits shortly after the start, which ends the failure.
 pub(crate) async fn a_failure_that_is_over_is_not_reported() {
     let server = Server::start(8).await;
-    let one = Participant::start(server.config()).await;
-    let two = Participant::start(server.config()).await;
-    let watch = two.resource.watch();
+    let first = Participant::start(server.config()).await;
+    let second = Participant::start(server.config()).await;
+    let watch = second.resource.watch();
     let failure = watch.failure().expect("the first has the name");
     assert!(failure.contains("start_as"), "{failure}");
-    drop(one);
+    drop(first);
     until("nothing fails", async || {
         watch.failure().is_none().then_some(())
     })
@@ -339,8 +339,8 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         participant.end(commit(sequence)).await;
         let (transaction, redo) = (t(sequence), participant.redo.clone());
-        let held = sequence + 2;
-        assert_eq!(participant.prepare(held, INSERT).await, YES);
+        let prepared_sequence = sequence + 2;
+        assert_eq!(participant.prepare(prepared_sequence, INSERT).await, YES);
         let state = participant.resource.checkpoint();
         drop(participant);
         server.query(lose).await;
@@ -365,7 +365,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         let rejected = words(participant.prepare(sequence + 1, INSERT).await);
         assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
         // A prepared transaction needs no proof, and its locks are released.
-        participant.end(commit(held)).await;
+        participant.end(commit(prepared_sequence)).await;
         server.query(regain).await;
         participant.done(transaction).await;
         assert_eq!(participant.prepare(sequence + 1, INSERT).await, YES);
@@ -441,10 +441,10 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
         redo: redo.clone(),
     });
     let watch = participant.resource.watch();
-    let why = until("it is listed", async || {
-        watch.unsettled().first().map(|listed| listed.why)
+    let discrepancy = until("it is listed", async || {
+        watch.unsettled().first().map(|reported| reported.why)
     });
-    assert_eq!(why.await, Discrepancy::Missing);
+    assert_eq!(discrepancy.await, Discrepancy::Missing);
     let redo = String::from_utf8(redo.to_vec()).unwrap();
     let number: i64 = redo.split(' ').next().unwrap().parse().unwrap();
     while server.number(take_number).await <= number {}
@@ -467,10 +467,10 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     participant.resource.tell(commit(1));
     let watch = participant.resource.watch();
     until("it is missing", async || {
-        let listed = watch.unsettled();
-        listed
+        let reported = watch.unsettled();
+        reported
             .iter()
-            .any(|one| one.why == Discrepancy::Missing)
+            .any(|entry| entry.why == Discrepancy::Missing)
             .then_some(())
     })
     .await;

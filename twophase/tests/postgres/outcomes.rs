@@ -20,9 +20,9 @@ pub(crate) const INSERT: &str = "INSERT INTO t VALUES (1)";
 /// Waits until transactions are listed as unsettled, and returns them.
 pub(crate) async fn unsettled(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
     until("something is listed", async || {
-        let listed = participant.resource.watch().unsettled();
-        let listed = listed.iter().map(|one| (one.transaction, one.why));
-        Some(listed.collect::<Vec<_>>()).filter(|listed| !listed.is_empty())
+        let reported = participant.resource.watch().unsettled();
+        let reported = reported.iter().map(|entry| (entry.transaction, entry.why));
+        Some(reported.collect::<Vec<_>>()).filter(|reported| !reported.is_empty())
     })
     .await
 }
@@ -30,13 +30,16 @@ pub(crate) async fn unsettled(participant: &Participant) -> Vec<(Transaction, Di
 /// Two nodes whose tables are in one database: both rows are written.
 pub(crate) async fn two_participants_share_a_database() {
     let server = Server::with_table().await;
-    let mut one = Participant::start_as(2, server.config()).await;
-    let mut two = Participant::start_as(3, server.config()).await;
-    assert_eq!((one.found().await, two.found().await), (vec![], vec![]));
-    assert_eq!(one.prepare(1, INSERT).await, YES);
-    assert_eq!(two.prepare(1, "INSERT INTO t VALUES (2)").await, YES);
-    one.end(commit(1)).await;
-    two.end(commit(1)).await;
+    let mut first = Participant::start_as(2, server.config()).await;
+    let mut second = Participant::start_as(3, server.config()).await;
+    assert_eq!(
+        (first.found().await, second.found().await),
+        (vec![], vec![])
+    );
+    assert_eq!(first.prepare(1, INSERT).await, YES);
+    assert_eq!(second.prepare(1, "INSERT INTO t VALUES (2)").await, YES);
+    first.end(commit(1)).await;
+    second.end(commit(1)).await;
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
     assert_eq!(rows, ["1", "2"]);
 }
@@ -45,21 +48,24 @@ pub(crate) async fn two_participants_share_a_database() {
 /// prepared transactions while the first is running.
 pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     let server = Server::with_table().await;
-    let mut one = Participant::start(server.config()).await;
+    let mut first = Participant::start(server.config()).await;
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.sweep = Duration::from_millis(50);
-    let mut two = Participant::start_with(settings).await;
-    assert_eq!((one.found().await, two.found().await), (vec![], vec![]));
-    assert_eq!(one.prepare(1, INSERT).await, YES);
-    let rejected = words(two.prepare(2, INSERT).await);
+    let mut second = Participant::start_with(settings).await;
+    assert_eq!(
+        (first.found().await, second.found().await),
+        (vec![], vec![])
+    );
+    assert_eq!(first.prepare(1, INSERT).await, YES);
+    let rejected = words(second.prepare(2, INSERT).await);
     assert!(rejected.contains("start_as"), "{rejected}");
-    assert!(two.is_silent().await);
-    let failure = two.resource.watch().failure().unwrap();
+    assert!(second.is_silent().await);
+    let failure = second.resource.watch().failure().unwrap();
     assert!(failure.contains("start_as"), "{failure}");
     // The second participant takes over the name, as it would after a restart.
-    drop(one);
-    assert_eq!(two.found().await, [t(1)]);
-    two.end(commit(1)).await;
+    drop(first);
+    assert_eq!(second.found().await, [t(1)]);
+    second.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
 
@@ -194,21 +200,21 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
 /// The transaction has no marker row. The server or the participant stops while the server waits
 /// for a standby, so the response to the commit is lost.
 pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_restart() {
-    for ends in ["server", "participant"] {
+    for victim in ["server", "participant"] {
         let mut server = Server::with_table().await;
         let name = format!("{:032x}:1:1:1", 7);
         let prepare = format!("BEGIN; {INSERT}; PREPARE TRANSACTION '{name}'");
         server.query(&prepare).await;
         let mut settings = Settings::new(server.config(), ClusterId(7));
-        if ends == "participant" {
+        if victim == "participant" {
             settings.statement_timeout = Duration::from_secs(1);
         }
         let mut participant = Participant::start_with(settings.clone()).await;
         assert_eq!(participant.found().await, [t(1)]);
-        let nobody = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
-        server.set(nobody).await;
+        let absent_standby_sql = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
+        server.set(absent_standby_sql).await;
         participant.resource.tell(commit(1));
-        if ends == "server" {
+        if victim == "server" {
             let waiting = "SELECT count(*) FROM pg_stat_activity \
                            WHERE wait_event = 'SyncRep' AND query LIKE 'COMMIT PREPARED%'";
             until("it waits for the standby", async || {
@@ -231,7 +237,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
             participant.resource.tell(commit(1));
         }
         assert!(participant.is_silent().await);
-        assert_eq!(participant.resource.watch().unsettled(), [], "{ends}");
+        assert_eq!(participant.resource.watch().unsettled(), [], "{victim}");
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = ''")
             .await;
@@ -327,12 +333,12 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
 
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found().await;
-    let again = participant.prepare(1, "INSERT INTO t VALUES (7)").await;
-    assert_eq!(again, YES);
+    let second_vote = participant.prepare(1, "INSERT INTO t VALUES (7)").await;
+    assert_eq!(second_vote, YES);
     participant.end(abort(1)).await;
     participant.resource.tell(abort(2));
-    let listed = [(t(2), Discrepancy::Committed)];
-    assert_eq!(unsettled(&participant).await, listed);
+    let expected = [(t(2), Discrepancy::Committed)];
+    assert_eq!(unsettled(&participant).await, expected);
     assert!(participant.is_silent().await);
     assert!(participant.resource.settle(t(2), Outcome::Abort));
     participant.done(t(2)).await;
@@ -368,7 +374,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     participant.resource.restore(state);
     participant.resource.tell(commit(2));
     let (mut is_reported, mut is_done) = (false, false);
-    let told = tokio::time::timeout(TIMEOUT, async {
+    let result = tokio::time::timeout(TIMEOUT, async {
         while !is_reported || !is_done {
             match participant.hear().await {
                 Request::FoundPrepared { transactions } => {
@@ -378,17 +384,17 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
             }
         }
     });
-    told.await.expect("the protocol is asked for its outcome");
+    result.await.expect("the protocol is asked for its outcome");
     participant.resource.tell(abort(3));
     // If its log were an older copy, the commit would be right.
-    let listed = [(t(3), Discrepancy::Unknown)];
-    assert_eq!(unsettled(&participant).await, listed);
+    let expected = [(t(3), Discrepancy::Unknown)];
+    assert_eq!(unsettled(&participant).await, expected);
     let state = participant.resource.checkpoint();
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found().await, []);
     participant.resource.restore(state);
-    assert_eq!(unsettled(&participant).await, listed);
+    assert_eq!(unsettled(&participant).await, expected);
     assert!(participant.resource.settle(t(3), Outcome::Abort));
     participant.done(t(3)).await;
     assert_eq!(participant.resource.unsettled(), []);

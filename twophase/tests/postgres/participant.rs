@@ -45,8 +45,8 @@ fn past_counted(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
     let dir = server.socket().join(format!("{fault:?}"));
     std::fs::create_dir(&dir).unwrap();
     let name = ".s.PGSQL.5432";
-    let there = server.socket().join(name);
-    let connections = proxy::start(&dir.join(name), there, "PREPARE TRANSACTION", fault);
+    let server_path = server.socket().join(name);
+    let connections = proxy::start(&dir.join(name), server_path, "PREPARE TRANSACTION", fault);
     (server.config_at(&dir), connections)
 }
 

@@ -150,8 +150,8 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     assert_eq!(participant.resource.watch().taken_over(), []);
     participant.resource.restore(state);
     let lost = until("the second is listed", async || {
-        let listed = unsettled(&participant).await;
-        (listed.len() > 1).then_some(listed)
+        let reported = unsettled(&participant).await;
+        (reported.len() > 1).then_some(reported)
     });
     let missing = lost.await.into_iter().map(|(transaction, _)| transaction);
     assert_eq!(missing.collect::<Vec<_>>(), [t(2), t(3)]);

@@ -232,8 +232,8 @@ impl Database for Server {
 
     async fn query(&self, sql: &str) -> Vec<String> {
         let client = self.try_connect().await.unwrap();
-        let answer = client.simple_query(sql).await.unwrap();
-        let rows = answer.into_iter().filter_map(|message| match message {
+        let response = client.simple_query(sql).await.unwrap();
+        let rows = response.into_iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
             _ => None,
         });

@@ -28,7 +28,7 @@ pub(crate) async fn work_leaves_no_setting_behind() {
         .query("CREATE TABLE t (id int); CREATE SCHEMA s; CREATE TABLE s.t (id int)")
         .await;
     let mut participant = participant(&server).await;
-    for (at, setting) in [
+    for (position, setting) in [
         "SET search_path = s",
         "SET default_transaction_read_only = on",
         "SET synchronous_commit = off",
@@ -37,7 +37,7 @@ pub(crate) async fn work_leaves_no_setting_behind() {
     .into_iter()
     .enumerate()
     {
-        let (first, second) = (2 * at as u64 + 1, 2 * at as u64 + 2);
+        let (first, second) = (2 * position as u64 + 1, 2 * position as u64 + 2);
         let work = format!("{setting}; INSERT INTO t VALUES ({first})");
         assert_eq!(participant.prepare(first, &work).await, YES, "{setting}");
         participant.end(commit(first)).await;
@@ -140,8 +140,8 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
         assert_ne!(participant.redo, "row");
         participant.end(commit(sequence)).await;
     }
-    let who = server.query("SELECT who FROM t ORDER BY id").await;
-    assert_eq!(who, ["clerk", "clerk", "app"]);
+    let users = server.query("SELECT who FROM t ORDER BY id").await;
+    assert_eq!(users, ["clerk", "clerk", "app"]);
 }
 
 /// Whatever the server takes for the character set of this connection.

@@ -109,7 +109,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     participant.end(commit(1)).await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     let (transaction, redo) = (t(2), participant.redo.clone());
-    let again = Event::Commit { transaction, redo };
+    let replayed = Event::Commit { transaction, redo };
     let mut state = participant.resource.checkpoint();
     drop(participant);
     // Restart the server, so that the participant checks all commits.
@@ -121,7 +121,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
         let mut participant = Participant::start(server.config()).await;
         assert_eq!(participant.found().await, []);
         participant.resource.restore(state);
-        participant.resource.tell(again.clone());
+        participant.resource.tell(replayed.clone());
         let watch = participant.resource.watch();
         until("it is reported or listed", async || {
             let failure = watch.failure().unwrap_or_default();
@@ -138,7 +138,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found().await, [transaction]);
     participant.resource.restore(state);
-    participant.end(again).await;
+    participant.end(replayed).await;
     assert_eq!(participant.resource.unsettled(), []);
     assert_eq!(server.number("SELECT count(*) FROM t").await, 2);
 }
@@ -178,16 +178,16 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
 /// start. Transactions that another participant prepares later belong to that one.
 pub(crate) async fn a_node_waits_for_the_transactions_prepared_under_start() {
     let server = Server::with_table().await;
-    let mut one = Participant::start(server.config()).await;
-    one.found().await;
-    assert_eq!(one.prepare(1, INSERT).await, YES);
-    let mut two = Participant::start_as(2, server.config()).await;
-    let rejected = words(two.prepare(2, INSERT).await);
+    let mut first = Participant::start(server.config()).await;
+    first.found().await;
+    assert_eq!(first.prepare(1, INSERT).await, YES);
+    let mut second = Participant::start_as(2, server.config()).await;
+    let rejected = words(second.prepare(2, INSERT).await);
     assert!(rejected.contains("`start` once more"), "{rejected}");
-    one.end(commit(1)).await;
-    assert_eq!(two.prepare(2, INSERT).await, YES);
-    assert_eq!(one.prepare(3, INSERT).await, YES);
-    assert_eq!(two.prepare(4, INSERT).await, YES);
-    two.end(commit(2)).await;
+    first.end(commit(1)).await;
+    assert_eq!(second.prepare(2, INSERT).await, YES);
+    assert_eq!(first.prepare(3, INSERT).await, YES);
+    assert_eq!(second.prepare(4, INSERT).await, YES);
+    second.end(commit(2)).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 2);
 }

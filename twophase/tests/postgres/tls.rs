@@ -13,7 +13,7 @@ use twophase::postgres::{self, Postgres, Settings};
 async fn connect(connection_string: &str) -> Result<(bool, bool), String> {
     let (config, tls) = postgres::parse(connection_string).unwrap();
     let connected = config.connect(tls).await;
-    let (client, connection) = connected.map_err(|why| net_quic::explain(&why))?;
+    let (client, connection) = connected.map_err(|error| net_quic::explain(&error))?;
     tokio::spawn(connection);
     let sql = "SELECT ssl, client_dn IS NOT NULL FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
     let row = client.query_one(sql, &[]).await.unwrap();
@@ -28,10 +28,10 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         let query = query.replace("DIR", &dir);
         format!("postgresql://bank:secret@{host}:{port}/postgres?{query}")
     };
-    let (named, unnamed) = ("127.0.0.1", "localhost");
+    let (certified_host, unnamed) = ("127.0.0.1", "localhost");
     let full = "sslmode=verify-full&sslrootcert=DIR/ca.pem";
     for (host, query) in [
-        (named, full),
+        (certified_host, full),
         (unnamed, "sslmode=verify-ca&sslrootcert=DIR/ca.pem"),
         (unnamed, "sslmode=require&channel_binding=require"),
         (unnamed, ""),
@@ -43,25 +43,28 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         );
     }
     let mutual = format!("{full}&sslcert=DIR/client.pem&sslkey=DIR/client.key");
-    assert_eq!(connect(&url(named, &mutual)).await, Ok((true, true)));
+    assert_eq!(
+        connect(&url(certified_host, &mutual)).await,
+        Ok((true, true))
+    );
     for (host, query, error) in [
         (unnamed, full, "not valid for name"),
         (
-            named,
+            certified_host,
             "sslmode=verify-full&sslrootcert=DIR/other-ca.pem",
             "UnknownIssuer",
         ),
         (
-            named,
+            certified_host,
             "sslmode=verify-ca&sslrootcert=DIR/other-ca.pem",
             "UnknownIssuer",
         ),
         (
-            named,
+            certified_host,
             "sslmode=require&sslrootcert=DIR/other-ca.pem",
             "UnknownIssuer",
         ),
-        (named, "sslmode=disable", "pg_hba.conf"),
+        (certified_host, "sslmode=disable", "pg_hba.conf"),
     ] {
         let rejected = connect(&url(host, query)).await.unwrap_err();
         // If `localhost` also resolves to ::1, the error may be that of the address tried last.
@@ -72,7 +75,7 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         );
     }
 
-    let (config, tls) = postgres::parse(&url(named, &mutual)).unwrap();
+    let (config, tls) = postgres::parse(&url(certified_host, &mutual)).unwrap();
     let settings = Settings::new(config, ClusterId(7));
     // A constructor without a connector must not fall back to plain text.
     let plain = Postgres::start(settings.clone(), Script).await.unwrap_err();
@@ -100,7 +103,7 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
         let address = format!("hostaddr=127.0.0.1 port={port} dbname=postgres");
         let result = connect(&format!("{address} user=bank password=secret {parameters}")).await;
         match (result, expected) {
-            (Ok(found), Ok(())) => assert_eq!(found, (true, parameters.contains("sslcert"))),
+            (Ok(actual), Ok(())) => assert_eq!(actual, (true, parameters.contains("sslcert"))),
             (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
             (result, _) => panic!("{parameters}: {result:?}, expected {expected:?}"),
         }
@@ -110,19 +113,19 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
     let cases: [Case; 5] = [
         (|_| {}, [Ok(()), Err("subjectAltName")]),
         (
-            |it| it.subject_alt_names.clear(),
+            |params| params.subject_alt_names.clear(),
             [Err("subjectAltName"), Ok(())],
         ),
         (
-            |it| it.not_after = date_time_ymd(2001, 1, 1),
+            |params| params.not_after = date_time_ymd(2001, 1, 1),
             [Err("renew"); 2],
         ),
         (
-            |it| it.not_before = date_time_ymd(3001, 1, 1),
+            |params| params.not_before = date_time_ymd(3001, 1, 1),
             [Err("clock"); 2],
         ),
         (
-            |it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
+            |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
             [Err("serverAuth"); 2],
         ),
     ];

@@ -28,8 +28,8 @@ pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
 }
 
 pub(crate) async fn payments_survive_the_loss_of_a_replicated_coordinator() {
-    let (pays, is_paid) = (Server::start(64).await, Server::start(64).await);
-    let bank = Bank::of(5, pays, is_paid);
+    let (payer, is_paid) = (Server::start(64).await, Server::start(64).await);
+    let bank = Bank::of(5, payer, is_paid);
     bank.survives_the_loss_of_its_coordinator().await;
 }
 
@@ -41,8 +41,8 @@ pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {
 /// the identity file has version 1, at byte 12.
 pub(crate) async fn the_first_release_rejects_the_directories_of_participants() {
     let bank = bank().await;
-    let paying = tokio::task::spawn_blocking(bank.payer("rent", 250));
-    paying.await.unwrap();
+    let payment = tokio::task::spawn_blocking(bank.payer("rent", 250));
+    payment.await.unwrap();
     let command = bank.nodes.command(&[]);
     let directory = Path::new(command.get_args().next().unwrap());
     let versions = [COORDINATOR, PAYS, IS_PAID].map(|node| {
@@ -62,8 +62,8 @@ pub(crate) async fn slow_work_is_committed() {
                 'BEGIN PERFORM pg_sleep(6); RETURN NEW; END'; \
                 CREATE TRIGGER slow BEFORE INSERT ON payment FOR EACH ROW EXECUTE FUNCTION slow()";
     bank.is_paid.query(slow).await;
-    let paying = tokio::task::spawn_blocking(bank.payer("slow", 10));
-    assert_eq!(paying.await.unwrap().tries, 1, "it was asked for again");
+    let payment = tokio::task::spawn_blocking(bank.payer("slow", 10));
+    assert_eq!(payment.await.unwrap().tries, 1, "it was asked for again");
     let payments = ["quick", "slow"].map(|name| (name.to_owned(), 10));
     bank.audit(&payments.into()).await;
 }
@@ -77,12 +77,12 @@ pub(crate) async fn a_node_reports_the_error_of_its_database() {
     let address = bank.pays.address();
     let address = address.replace("dbname=postgres", "dbname=nothing");
     let mut command = bank.nodes.command(&["run", "2", &address]);
-    let said = Path::new(command.get_args().next().unwrap()).join("said");
-    command.stderr(File::create(&said).unwrap());
+    let log_file = Path::new(command.get_args().next().unwrap()).join("said");
+    command.stderr(File::create(&log_file).unwrap());
     bank.nodes.run_as(PAYS, command);
     until("it says that there is no such database", async || {
-        let said = fs::read_to_string(&said).unwrap();
-        said.contains("\"nothing\" does not exist").then_some(())
+        let log = fs::read_to_string(&log_file).unwrap();
+        log.contains("\"nothing\" does not exist").then_some(())
     })
     .await;
 }
@@ -99,7 +99,7 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     // Wait until both databases have applied it, or it could be mistaken for the next one.
     bank.audit(&[("food".to_owned(), 10)].into()).await;
     bank.kill(Victim::Node(COORDINATOR));
-    let paying = pay(&bank, "rent");
+    let payment = pay(&bank, "rent");
     until("both are in doubt", async || {
         let has_ended = bank.nodes.has_ended(COORDINATOR);
         let prepared = (bank.pays.prepared().await, bank.is_paid.prepared().await);
@@ -113,8 +113,8 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     })
     .await;
     for node in ["2", "3"] {
-        let listed = bank.nodes.ask(&["in-doubt", node]).unwrap();
-        let (transaction, _) = listed.split_once(' ').unwrap();
+        let in_doubt = bank.nodes.ask(&["in-doubt", node]).unwrap();
+        let (transaction, _) = in_doubt.split_once(' ').unwrap();
         let settle = ["settle", node, transaction, "commit"];
         assert_eq!(bank.nodes.ask(&settle), Ok(String::new()));
     }
@@ -137,13 +137,13 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     for node in [COORDINATOR, PAYS, IS_PAID] {
         bank.run(node, None);
     }
-    let paid = paying.await.unwrap();
-    assert_eq!(paid.by, None, "it was paid once more");
+    let receipt = payment.await.unwrap();
+    assert_eq!(receipt.by, None, "it was paid once more");
     pay(&bank, "fuel").await.unwrap();
     let payments = ["food", "rent", "fuel"].map(|name| (name.to_owned(), 10));
     bank.audit(&payments.into()).await;
     for node in ["2", "3"] {
-        let listed = bank.nodes.ask(&["in-doubt", node]);
-        assert_eq!(listed, Ok(String::new()), "it knows the old cluster's");
+        let in_doubt = bank.nodes.ask(&["in-doubt", node]);
+        assert_eq!(in_doubt, Ok(String::new()), "it knows the old cluster's");
     }
 }

@@ -24,10 +24,10 @@ struct State {
     managers: Vec<Manager>,
     decision: Decision,
     /// The resource managers that the transaction manager knows to be prepared.
-    heard: Vec<bool>,
-    said_prepared: Vec<bool>,
-    said_commit: bool,
-    said_abort: bool,
+    known_prepared: Vec<bool>,
+    sent_prepared: Vec<bool>,
+    sent_commit: bool,
+    sent_abort: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,31 +52,31 @@ impl Model for Machine {
         vec![State {
             managers: vec![Manager::Working; self.0],
             decision: Decision::Open,
-            heard: vec![false; self.0],
-            said_prepared: vec![false; self.0],
-            said_commit: false,
-            said_abort: false,
+            known_prepared: vec![false; self.0],
+            sent_prepared: vec![false; self.0],
+            sent_commit: false,
+            sent_abort: false,
         }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         if state.decision == Decision::Open {
             actions.push(Action::Abort);
-            if state.heard.iter().all(|heard| *heard) {
+            if state.known_prepared.iter().all(|has_vote| *has_vote) {
                 actions.push(Action::Commit);
             }
         }
         for manager in 0..self.0 {
-            if state.decision == Decision::Open && state.said_prepared[manager] {
+            if state.decision == Decision::Open && state.sent_prepared[manager] {
                 actions.push(Action::Hear(manager));
             }
             if state.managers[manager] == Manager::Working {
                 actions.extend([Action::Prepare(manager), Action::GiveUp(manager)]);
             }
-            if state.said_commit {
+            if state.sent_commit {
                 actions.push(Action::CarryOutCommit(manager));
             }
-            if state.said_abort {
+            if state.sent_abort {
                 actions.push(Action::CarryOutAbort(manager));
             }
         }
@@ -85,14 +85,14 @@ impl Model for Machine {
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
         match action {
-            Action::Hear(manager) => state.heard[manager] = true,
+            Action::Hear(manager) => state.known_prepared[manager] = true,
             Action::Commit => {
-                (state.decision, state.said_commit) = (Decision::Committed, true);
+                (state.decision, state.sent_commit) = (Decision::Committed, true);
             }
-            Action::Abort => (state.decision, state.said_abort) = (Decision::Aborted, true),
+            Action::Abort => (state.decision, state.sent_abort) = (Decision::Aborted, true),
             Action::Prepare(manager) => {
                 state.managers[manager] = Manager::Prepared;
-                state.said_prepared[manager] = true;
+                state.sent_prepared[manager] = true;
             }
             Action::GiveUp(manager) | Action::CarryOutAbort(manager) => {
                 state.managers[manager] = Manager::Aborted;
@@ -109,10 +109,16 @@ impl Model for Machine {
                     && state.managers.contains(&Manager::Aborted))
             }),
             Property::sometimes("commits", |_, state: &State| {
-                state.managers.iter().all(|one| *one == Manager::Committed)
+                state
+                    .managers
+                    .iter()
+                    .all(|manager| *manager == Manager::Committed)
             }),
             Property::sometimes("aborts", |_, state: &State| {
-                state.managers.iter().all(|one| *one == Manager::Aborted)
+                state
+                    .managers
+                    .iter()
+                    .all(|manager| *manager == Manager::Aborted)
             }),
         ]
     }

@@ -15,13 +15,13 @@ const DELAY: Duration = Duration::from_millis(1);
 const SYNC: Duration = Duration::from_micros(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Will {
+enum PlannedVote {
     Yes,
     No,
     ReadOnly,
 }
 
-impl Will {
+impl PlannedVote {
     fn vote(self) -> Vote {
         match self {
             Self::Yes => Vote::Yes { redo: Bytes::new() },
@@ -43,7 +43,7 @@ struct Count {
 
 /// Runs one transaction over the nodes that are given a vote, among nodes 1 to `nodes`, after they
 /// have exchanged greetings.
-fn bill(nodes: usize, options: Options, wills: &[(u16, Will)]) -> Bill {
+fn measure_cost(nodes: usize, options: Options, votes: &[(u16, PlannedVote)]) -> Bill {
     let laboratory = Laboratory {
         nodes,
         options,
@@ -52,17 +52,17 @@ fn bill(nodes: usize, options: Options, wills: &[(u16, Will)]) -> Bill {
         settle: DELAY * 50,
         ..Laboratory::default()
     };
-    let wills = wills
+    let votes = votes
         .iter()
-        .map(|(node, will)| (NodeId(*node), will.vote()));
-    let votes: Vec<_> = wills.collect();
+        .map(|(node, intent)| (NodeId(*node), intent.vote()));
+    let votes: Vec<_> = votes.collect();
     laboratory
         .transact::<TwoPhase>(&votes)
         .expect("nothing stands in the way")
 }
 
-fn counts(bill: &Bill) -> Vec<Count> {
-    let count = bill
+fn counts(cost: &Bill) -> Vec<Count> {
+    let count = cost
         .counts
         .iter()
         .map(|counts| count(counts.records, counts.forced, counts.messages));
@@ -70,23 +70,23 @@ fn counts(bill: &Bill) -> Vec<Count> {
 }
 
 /// The number of message delays and of sequential syncs up to a point in time.
-fn parts(moment: Duration) -> (u128, u128) {
-    let (whole, rest) = (
-        moment.as_nanos() / DELAY.as_nanos(),
-        moment.as_nanos() % DELAY.as_nanos(),
+fn parts(elapsed: Duration) -> (u128, u128) {
+    let (delays, rest) = (
+        elapsed.as_nanos() / DELAY.as_nanos(),
+        elapsed.as_nanos() % DELAY.as_nanos(),
     );
-    (whole, rest / SYNC.as_nanos())
+    (delays, rest / SYNC.as_nanos())
 }
 
 /// Node 1 coordinates and takes no part; nodes 2 to N+1 do.
-fn apart(presumption: Presumption, wills: &[Will]) -> Bill {
+fn cost_with_separate_coordinator(presumption: Presumption, votes: &[PlannedVote]) -> Bill {
     let options = Options {
         presumption,
         one_phase: false,
         ..Options::default()
     };
-    let wills: Vec<_> = (2..).zip(wills.iter().copied()).collect();
-    bill(wills.len() + 1, options, &wills)
+    let votes: Vec<_> = (2..).zip(votes.iter().copied()).collect();
+    measure_cost(votes.len() + 1, options, &votes)
 }
 
 fn count(records: u64, forced: u64, sent: u64) -> Count {
@@ -99,38 +99,43 @@ fn count(records: u64, forced: u64, sent: u64) -> Count {
 
 /// Coordinator, then each participant: records, of which forced, messages. [Mohan86], and
 /// [LampsonLomet93] §2.
-fn check(presumption: Presumption, wills: &[Will], coordinator: Count, participants: &[Count]) {
-    let bill = apart(presumption, wills);
-    println!("{presumption:?} {wills:?}: {bill:?}");
-    let counts = counts(&bill);
+fn check(
+    presumption: Presumption,
+    votes: &[PlannedVote],
+    coordinator: Count,
+    participants: &[Count],
+) {
+    let cost = cost_with_separate_coordinator(presumption, votes);
+    println!("{presumption:?} {votes:?}: {cost:?}");
+    let counts = counts(&cost);
     assert_eq!(
         counts[0], coordinator,
-        "coordinator, {presumption:?} {wills:?}"
+        "coordinator, {presumption:?} {votes:?}"
     );
-    assert_eq!(counts[1..], *participants, "{presumption:?} {wills:?}");
+    assert_eq!(counts[1..], *participants, "{presumption:?} {votes:?}");
 }
 
 /// Updates everywhere, committed: 2 messages to each; 2, 2 and 1 from each.
 #[test]
 fn a_commit_has_the_cost_of_its_presumption() {
     for n in [2, 3, 5, 7] {
-        let wills = vec![Will::Yes; n];
+        let votes = vec![PlannedVote::Yes; n];
         let sent = 2 * n as u64;
         check(
             Presumption::Abort,
-            &wills,
+            &votes,
             count(2, 1, sent),
             &vec![count(2, 2, 2); n],
         );
         check(
             Presumption::Commit,
-            &wills,
+            &votes,
             count(2, 2, sent),
             &vec![count(2, 1, 1); n],
         );
         check(
             Presumption::Nothing,
-            &wills,
+            &votes,
             count(2, 1, sent),
             &vec![count(2, 2, 2); n],
         );
@@ -140,9 +145,9 @@ fn a_commit_has_the_cost_of_its_presumption() {
 /// The last participant votes no. It is not sent the outcome, which it knows.
 #[test]
 fn an_abort_has_the_cost_of_its_presumption() {
-    let wills = [Will::Yes, Will::Yes, Will::No];
+    let votes = [PlannedVote::Yes, PlannedVote::Yes, PlannedVote::No];
     let refuses = count(0, 0, 1);
-    let told = |records, forced, sent| {
+    let counts_with = |records, forced, sent| {
         vec![
             count(records, forced, sent),
             count(records, forced, sent),
@@ -150,10 +155,25 @@ fn an_abort_has_the_cost_of_its_presumption() {
         ]
     };
     // The coordinator writes nothing and forgets immediately; there is no acknowledgement.
-    check(Presumption::Abort, &wills, count(0, 0, 5), &told(2, 1, 1));
+    check(
+        Presumption::Abort,
+        &votes,
+        count(0, 0, 5),
+        &counts_with(2, 1, 1),
+    );
     // Collecting forced, abort and end lazy; acknowledged.
-    check(Presumption::Commit, &wills, count(3, 1, 5), &told(2, 2, 2));
-    check(Presumption::Nothing, &wills, count(2, 1, 5), &told(2, 2, 2));
+    check(
+        Presumption::Commit,
+        &votes,
+        count(3, 1, 5),
+        &counts_with(2, 2, 2),
+    );
+    check(
+        Presumption::Nothing,
+        &votes,
+        count(2, 1, 5),
+        &counts_with(2, 2, 2),
+    );
 }
 
 /// A read-only participant has no second phase; if all are, there is nothing to write but *collecting*
@@ -161,27 +181,27 @@ fn an_abort_has_the_cost_of_its_presumption() {
 #[test]
 fn a_read_only_participant_costs_one_message() {
     let reads = count(0, 0, 1);
-    let some = [Will::Yes, Will::ReadOnly];
+    let mixed_votes = [PlannedVote::Yes, PlannedVote::ReadOnly];
     check(
         Presumption::Abort,
-        &some,
+        &mixed_votes,
         count(2, 1, 3),
         &[count(2, 2, 2), reads],
     );
     check(
         Presumption::Commit,
-        &some,
+        &mixed_votes,
         count(2, 2, 3),
         &[count(2, 1, 1), reads],
     );
     // Presumed nothing has no read-only optimization.
     check(
         Presumption::Nothing,
-        &some,
+        &mixed_votes,
         count(2, 1, 4),
         &[count(2, 2, 2); 2],
     );
-    let all = [Will::ReadOnly; 3];
+    let all = [PlannedVote::ReadOnly; 3];
     check(Presumption::Abort, &all, count(0, 0, 3), &[reads; 3]);
     check(Presumption::Commit, &all, count(2, 1, 3), &[reads; 3]);
 }
@@ -194,13 +214,13 @@ fn a_read_only_participant_costs_one_message() {
 #[test]
 fn apart_it_takes_three_delays_and_four_messages_each() {
     for n in [3, 5, 7] {
-        let bill = apart(Presumption::Abort, &vec![Will::Yes; n]);
-        assert_eq!(bill.outcome, Some(Outcome::Commit));
+        let cost = cost_with_separate_coordinator(Presumption::Abort, &vec![PlannedVote::Yes; n]);
+        assert_eq!(cost.outcome, Some(Outcome::Commit));
         // N prepared records and the decision, two of them one after the other.
-        assert_eq!(bill.writes_answered, n as u64 + 1);
-        assert_eq!((parts(bill.answered), parts(bill.known)), ((2, 2), (3, 3)));
-        assert_eq!(bill.messages_known, 3 * n as u64);
-        assert_eq!(bill.messages(), 4 * n as u64);
+        assert_eq!(cost.writes_answered, n as u64 + 1);
+        assert_eq!((parts(cost.answered), parts(cost.known)), ((2, 2), (3, 3)));
+        assert_eq!(cost.messages_known, 3 * n as u64);
+        assert_eq!(cost.messages(), 4 * n as u64);
     }
 }
 
@@ -209,24 +229,24 @@ fn apart_it_takes_three_delays_and_four_messages_each() {
 #[test]
 fn the_co_located_cost_matches_gray_and_lamport() {
     for n in [3u16, 5, 7] {
-        let wills: Vec<_> = (1..=n).map(|node| (node, Will::Yes)).collect();
-        let bill = bill(n.into(), Options::default(), &wills);
+        let votes: Vec<_> = (1..=n).map(|node| (node, PlannedVote::Yes)).collect();
+        let cost = measure_cost(n.into(), Options::default(), &votes);
         let n = u64::from(n);
-        println!("{n} nodes: {bill:?}");
-        assert_eq!(bill.outcome, Some(Outcome::Commit));
-        assert_eq!((parts(bill.answered), parts(bill.known)), ((2, 2), (3, 3)));
-        assert_eq!(bill.writes_answered, n + 1);
+        println!("{n} nodes: {cost:?}");
+        assert_eq!(cost.outcome, Some(Outcome::Commit));
+        assert_eq!((parts(cost.answered), parts(cost.known)), ((2, 2), (3, 3)));
+        assert_eq!(cost.writes_answered, n + 1);
         // Three rounds, and a fourth of acknowledgements.
-        assert_eq!(bill.messages_known, 3 * n - 3);
-        assert_eq!(bill.messages(), 4 * (n - 1));
+        assert_eq!(cost.messages_known, 3 * n - 3);
+        assert_eq!(cost.messages(), 4 * (n - 1));
     }
 }
 
 /// One participant needs one phase: 2 messages, one forced write, and it is the participant's.
 #[test]
 fn one_phase_costs_one_message_each_way() {
-    let bill = bill(2, Options::default(), &[(2, Will::Yes)]);
-    assert_eq!(bill.outcome, Some(Outcome::Commit));
-    assert_eq!(counts(&bill), [count(0, 0, 1), count(1, 1, 1)]);
-    assert_eq!(parts(bill.answered), (2, 1));
+    let cost = measure_cost(2, Options::default(), &[(2, PlannedVote::Yes)]);
+    assert_eq!(cost.outcome, Some(Outcome::Commit));
+    assert_eq!(counts(&cost), [count(0, 0, 1), count(1, 1, 1)]);
+    assert_eq!(parts(cost.answered), (2, 1));
 }

@@ -27,8 +27,8 @@ fn work(nodes: &[u16]) -> Vec<(NodeId, Bytes)> {
 
 /// Three nodes on slow links. Their resources store the outcomes themselves.
 fn slow_cluster() -> Cluster {
-    let mut c = Cluster::default();
-    c.application = |_, _, event| match *event {
+    let mut cluster = Cluster::default();
+    cluster.application = |_, _, event| match *event {
         Event::Prepare { transaction, .. } => {
             let vote = Vote::Yes { redo: Bytes::new() };
             Some(Request::Vote { transaction, vote })
@@ -40,24 +40,24 @@ fn slow_cluster() -> Cluster {
         _ => None,
     };
     for link in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
-        c.limit_bandwidth(link, BYTE, |message| encode(message).len());
+        cluster.limit_bandwidth(link, BYTE, |message| encode(message).len());
     }
-    c.bootstrap(3, &Options::default());
-    c
+    cluster.bootstrap(3, &Options::default());
+    cluster
 }
 
-fn run_until(c: &mut Cluster, holds: impl Fn(&Cluster) -> bool) {
-    while !holds(c) {
+fn run_until(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
+    while !condition(cluster) {
         assert!(
-            c.advance(Time::ZERO + Duration::from_secs(600)),
+            cluster.advance(Time::ZERO + Duration::from_secs(600)),
             "no progress"
         );
     }
 }
 
 /// The number of messages with work that were sent.
-fn copies(c: &Cluster) -> usize {
-    let messages = c.sent.iter().map(|(.., message)| message);
+fn copies(cluster: &Cluster) -> usize {
+    let messages = cluster.sent.iter().map(|(.., message)| message);
     messages
         .filter(|message| {
             matches!(
@@ -69,8 +69,8 @@ fn copies(c: &Cluster) -> usize {
 }
 
 /// The outcomes that were reported to clients.
-fn outcomes(c: &Cluster) -> Vec<Outcome> {
-    let outcomes = c.events.iter().filter_map(|(_, event)| match event {
+fn outcomes(cluster: &Cluster) -> Vec<Outcome> {
+    let outcomes = cluster.events.iter().filter_map(|(_, event)| match event {
         Event::Ended { outcome, .. } => Some(*outcome),
         _ => None,
     });
@@ -82,30 +82,30 @@ fn outcomes(c: &Cluster) -> Vec<Outcome> {
 #[test]
 fn long_transactions_in_a_row_commit_over_a_slow_link() {
     for participants in [&[2][..], &[2, 3]] {
-        let mut c = slow_cluster();
+        let mut cluster = slow_cluster();
         for round in 1..=10 {
             let (token, work) = (Token(round), work(participants));
             let begin = Request::Begin { token, work };
-            let ended = outcomes(&c).len();
-            c.ask(1, begin);
-            run_until(&mut c, |c| outcomes(c).len() > ended);
+            let ended_before = outcomes(&cluster).len();
+            cluster.ask(1, begin);
+            run_until(&mut cluster, |c| outcomes(c).len() > ended_before);
         }
-        assert_eq!(outcomes(&c), [Outcome::Commit; 10]);
-        assert_eq!(copies(&c), 10 * participants.len());
+        assert_eq!(outcomes(&cluster), [Outcome::Commit; 10]);
+        assert_eq!(copies(&cluster), 10 * participants.len());
     }
 }
 
 #[test]
 fn long_work_is_sent_again_once() {
-    let mut c = cluster(3, &Options::default());
+    let mut cluster = cluster(3, &Options::default());
     let (token, work) = (Token(1), work(&[2, 3]));
-    c.ask(1, Request::Begin { token, work });
-    while c.answer(1).is_none() {
-        c.expire(1, Timer::Votes(first(1)));
+    cluster.ask(1, Request::Begin { token, work });
+    while cluster.answer(1).is_none() {
+        cluster.expire(1, Timer::Votes(first(1)));
     }
     let reason = AbortReason::Timeout { node: NodeId(2) };
-    assert_eq!(c.answer(1), Some((Outcome::Abort, reason)));
-    let sent = c.network.iter().filter(|(_, to, _)| *to == 2);
+    assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
+    let sent = cluster.network.iter().filter(|(_, to, _)| *to == 2);
     let copies = sent.filter(|(.., message)| matches!(message, Message::Prepare { .. }));
     assert_eq!(copies.count(), 2);
 }
@@ -115,31 +115,31 @@ fn long_work_is_sent_again_once() {
 fn long_work_is_sent_again_when_a_lost_connection_is_back() {
     let lost = NodeId(2);
     for participants in [&[2][..], &[2, 3]] {
-        let mut c = slow_cluster();
+        let mut cluster = slow_cluster();
         let (token, work) = (Token(1), work(participants));
         let begin = Request::Begin { token, work };
-        c.ask(1, begin);
-        run_until(&mut c, |c| copies(c) >= participants.len());
-        c.disconnect(lost.0);
-        c.input(1, Input::Unreachable(lost));
-        run_until(&mut c, |c| !outcomes(c).is_empty());
-        assert_eq!(outcomes(&c), [Outcome::Commit]);
-        assert_eq!(copies(&c), participants.len() + 1);
+        cluster.ask(1, begin);
+        run_until(&mut cluster, |c| copies(c) >= participants.len());
+        cluster.disconnect(lost.0);
+        cluster.input(1, Input::Unreachable(lost));
+        run_until(&mut cluster, |c| !outcomes(c).is_empty());
+        assert_eq!(outcomes(&cluster), [Outcome::Commit]);
+        assert_eq!(copies(&cluster), participants.len() + 1);
         // The work takes 1,050 ms on the wire.
-        assert!(c.now < Time::ZERO + Duration::from_millis(1_300));
+        assert!(cluster.now < Time::ZERO + Duration::from_millis(1_300));
     }
 }
 
 /// The vote was in flight when the connection was lost.
 #[test]
 fn long_work_is_not_sent_again_to_a_participant_that_votes() {
-    let mut c = cluster(3, &Options::default());
+    let mut cluster = cluster(3, &Options::default());
     let (token, work) = (Token(1), work(&[2, 3]));
-    c.ask(1, Request::Begin { token, work });
-    c.deliver_to(2);
-    c.input(1, Input::Unreachable(NodeId(2)));
-    c.deliver_to(1);
-    assert!(c.network.iter().all(|(_, to, _)| *to == 3));
+    cluster.ask(1, Request::Begin { token, work });
+    cluster.deliver_to(2);
+    cluster.input(1, Input::Unreachable(NodeId(2)));
+    cluster.deliver_to(1);
+    assert!(cluster.network.iter().all(|(_, to, _)| *to == 3));
 }
 
 /// Each transaction stays in memory until its client gets a response or gives up.

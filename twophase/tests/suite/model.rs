@@ -51,8 +51,8 @@ const CRASH: Bounds = Bounds {
 fn one_outcome_through_a_crash_and_a_timer() {
     for presumption in PRESUMPTIONS {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2), done(2)];
-        let found = explore(&options(presumption), 2, CRASH, &requests);
-        found.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
+        let report = explore(&options(presumption), 2, CRASH, &requests);
+        report.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
     }
 }
 
@@ -65,8 +65,8 @@ fn one_outcome_among_three() {
             ..CRASH
         };
         let requests = [begin(1, &[2, 3]), yes(2), yes(3)];
-        let found = explore(&options(presumption), 3, bounds, &requests);
-        found.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
+        let report = explore(&options(presumption), 3, bounds, &requests);
+        report.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
     }
 }
 
@@ -80,8 +80,8 @@ fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
             ..CRASH
         };
         let requests = [begin(1, &[1, 2]), yes(1), no(2)];
-        let found = explore(&options(presumption), 2, bounds, &requests);
-        found.assert_complete(&format!("{presumption:?}"), 500, &["committed"]);
+        let report = explore(&options(presumption), 2, bounds, &requests);
+        report.assert_complete(&format!("{presumption:?}"), 500, &["committed"]);
     }
 }
 
@@ -95,8 +95,8 @@ fn one_outcome_although_a_log_is_rewritten() {
             ..CRASH
         };
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        let found = explore(&options(presumption), 2, bounds, &requests);
-        found.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
+        let report = explore(&options(presumption), 2, bounds, &requests);
+        report.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
     }
 }
 
@@ -111,8 +111,8 @@ fn one_phase_has_one_outcome_through_a_crash() {
             ..CRASH
         };
         let requests = [begin(1, &[2]), yes(2), done(2)];
-        let found = explore(&options(Presumption::Abort), 2, bounds, &requests);
-        found.assert_complete("one phase", 200, &[]);
+        let report = explore(&options(Presumption::Abort), 2, bounds, &requests);
+        report.assert_complete("one phase", 200, &[]);
     }
 }
 
@@ -125,7 +125,7 @@ mod planted {
     use twophase::PlantedBug;
 
     #[track_caller]
-    fn finds(
+    fn assert_bug_found(
         fault: PlantedBug,
         presumption: Presumption,
         bounds: Bounds,
@@ -137,15 +137,15 @@ mod planted {
         };
         let last = requests.iter().map(|(node, _)| node.0).max();
         let nodes = last.unwrap_or_default();
-        let found = explore(&options, nodes, bounds, requests);
-        eprintln!("{fault:?}: {found}");
-        assert!(found.counterexample.is_some(), "{fault:?}: {found}");
+        let report = explore(&options, nodes, bounds, requests);
+        eprintln!("{fault:?}: {report}");
+        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
     #[test]
     fn a_yes_before_the_disk_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        finds(
+        assert_bug_found(
             PlantedBug::VoteBeforeDisk,
             Presumption::Abort,
             CRASH,
@@ -156,7 +156,7 @@ mod planted {
     #[test]
     fn a_commit_before_the_disk_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        finds(
+        assert_bug_found(
             PlantedBug::CommitBeforeDisk,
             Presumption::Abort,
             CRASH,
@@ -167,13 +167,13 @@ mod planted {
     #[test]
     fn an_invalid_early_send_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        finds(PlantedBug::WrongEarly, Presumption::Abort, CRASH, &requests);
+        assert_bug_found(PlantedBug::WrongEarly, Presumption::Abort, CRASH, &requests);
     }
 
     #[test]
     fn a_missing_vote_counted_as_yes_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        finds(
+        assert_bug_found(
             PlantedBug::SilenceIsConsent,
             Presumption::Abort,
             CRASH,
@@ -189,7 +189,7 @@ mod planted {
             alarms: 0,
             ..CRASH
         };
-        finds(
+        assert_bug_found(
             PlantedBug::ForgetsEarly,
             Presumption::Abort,
             bounds,
@@ -205,7 +205,7 @@ mod planted {
             alarms: 2,
             ..CRASH
         };
-        finds(
+        assert_bug_found(
             PlantedBug::InDoubtTimesOut,
             Presumption::Abort,
             bounds,
@@ -223,6 +223,6 @@ mod planted {
             yes(2),
             begin(2, &[1, 2]),
         ];
-        finds(PlantedBug::IdReused, Presumption::Abort, CRASH, &requests);
+        assert_bug_found(PlantedBug::IdReused, Presumption::Abort, CRASH, &requests);
     }
 }

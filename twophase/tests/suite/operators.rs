@@ -17,10 +17,10 @@ use twophase::{Options, Record, TwoPhase};
 /// the true outcome, could then undo the decision.
 #[test]
 fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
-    let mut c = cluster(3, &Options::default());
-    c.begin(1, &[2, 3]);
-    while c.deliver_to(2) {}
-    c.node(2).events.clear();
+    let mut cluster = cluster(3, &Options::default());
+    cluster.begin(1, &[2, 3]);
+    while cluster.deliver_to(2) {}
+    cluster.node(2).events.clear();
 
     // The service has no capacity for client calls.
     let mut service = ExternalService::new(None, NoResource::default(), 0, 1);
@@ -39,14 +39,14 @@ fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
     assert_eq!(out.answers, []);
 
     for request in out.requests.drain(..) {
-        c.ask(2, request);
+        cluster.ask(2, request);
     }
-    let participant = c.node(2);
+    let participant = cluster.node(2);
     let mut records = participant.disk.values();
     assert!(records.any(|record| matches!(record, Record::ByHand { .. })));
     for event in participant.events.drain(..) {
         service.event(Time::ZERO, event, &mut out);
     }
-    let heard = Answer::Done(encode(&Told::Heard {}));
-    assert_eq!(out.answers, [(CallId(1), heard)]);
+    let acknowledged = Answer::Done(encode(&Told::Heard {}));
+    assert_eq!(out.answers, [(CallId(1), acknowledged)]);
 }

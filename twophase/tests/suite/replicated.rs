@@ -93,10 +93,10 @@ impl Nodes {
 
     /// Stops the coordinator's machine permanently.
     fn lose_coordinator(&mut self) {
-        let leads = |(node, running): (&NodeId, &RunningNode<Replicated>)| {
+        let as_leader = |(node, running): (&NodeId, &RunningNode<Replicated>)| {
             (running.status().leader == Some(*node)).then_some(*node)
         };
-        let leader = self.running.iter().find_map(leads);
+        let leader = self.running.iter().find_map(as_leader);
         let leader = leader.expect("it has just responded");
         self.running.remove(&leader);
     }
@@ -146,15 +146,15 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
 async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() {
     let nodes = runtime::cluster::<Replicated>(3, &Options::default(), &Default::default());
     let mut nodes = nodes.expect("the defaults fit");
-    let mut led = nodes[0].watch().led();
-    let first = led.wait_for(|(_, leader)| leader.is_some()).await;
+    let mut leader_watch = nodes[0].watch().led();
+    let first = leader_watch.wait_for(|(_, leader)| leader.is_some()).await;
     let (before, leader) = *first.expect("it runs");
-    let place = nodes.iter().position(|node| Some(node.node()) == leader);
-    let running = nodes.remove(place.expect("one of them leads"));
-    let led = running.watch().led();
+    let node_index = nodes.iter().position(|node| Some(node.node()) == leader);
+    let running = nodes.remove(node_index.expect("one of them leads"));
+    let leader_watch = running.watch().led();
     running.shutdown().await.expect("nothing is broken");
     // Without a transfer, the next coordinator would be elected only after this one has stopped.
-    let (epoch, next) = *led.borrow();
+    let (epoch, next) = *leader_watch.borrow();
     assert!(next.is_some() && next != leader, "{next:?}");
     assert!(epoch > before, "{epoch} after {before}");
 }
@@ -173,22 +173,22 @@ async fn an_outcome_outlives_the_machine_that_decided_it() {
     let client = nodes.dir.client().expect("its certificate is there");
     let transactions = client.transactions(transaction.coordinator);
     let transactions = transactions.with_timeout(ATTEMPT);
-    let known = async {
+    let final_outcome = async {
         loop {
             if let Ok(outcome) = transactions.outcome(transaction).await {
                 return outcome;
             }
         }
     };
-    let known = timeout(TIMEOUT, known).await;
-    assert_eq!(known, Ok(Some(Outcome::Commit)));
+    let final_outcome = timeout(TIMEOUT, final_outcome).await;
+    assert_eq!(final_outcome, Ok(Some(Outcome::Commit)));
     other.release();
     let has_committed = || other.state().committed.iter().any(|name| name == "rent");
     until("the other participant has committed", has_committed).await;
 }
 
 /// A transaction between two participants, step by step.
-struct Story {
+struct Scenario {
     world: World<Replicated>,
     coordinator: NodeId,
     /// The participants that have voted and do not know the outcome.
@@ -196,11 +196,11 @@ struct Story {
     outcomes: BTreeMap<NodeId, Outcome>,
 }
 
-impl Story {
+impl Scenario {
     fn begin() -> Self {
-        let mut story = Self::with_replicas(3);
-        story.begin_transaction([ONE, OTHER]);
-        story
+        let mut scenario = Self::with_replicas(3);
+        scenario.begin_transaction([ONE, OTHER]);
+        scenario
     }
 
     fn with_replicas(replicas: usize) -> Self {
@@ -243,18 +243,20 @@ impl Story {
         self.outcomes.values().eq(&[Outcome::Commit; 2])
     }
 
-    fn place(node: NodeId) -> usize {
+    fn node_index(node: NodeId) -> usize {
         usize::from(node.0) - 1
     }
 
     fn request(&mut self, node: NodeId, request: Request) {
-        let asked = self.world.input(Self::place(node), Input::Request(request));
-        asked.expect("every promise holds");
-        self.hear();
+        let result = self
+            .world
+            .input(Self::node_index(node), Input::Request(request));
+        result.expect("every promise holds");
+        self.serve_participants();
     }
 
     /// The participants accept all work, and finish it immediately.
-    fn hear(&mut self) {
+    fn serve_participants(&mut self) {
         for (node, event) in self.world.take_told() {
             let (transaction, outcome) = match event {
                 Event::Prepare { transaction, work } => {
@@ -276,7 +278,7 @@ impl Story {
 
     fn step(&mut self) {
         self.world.step().expect("every promise holds");
-        self.hear();
+        self.serve_participants();
     }
 }
 
@@ -286,19 +288,21 @@ impl Story {
 fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
     let mut seen = BTreeSet::new();
     for steps in 0.. {
-        let mut story = Story::begin();
-        (0..steps).for_each(|_| story.step());
-        if story.outcomes.len() == 2 {
+        let mut scenario = Scenario::begin();
+        (0..steps).for_each(|_| scenario.step());
+        if scenario.outcomes.len() == 2 {
             break;
         }
-        story.world.crash(Story::place(story.coordinator), None);
-        let end = story.world.now() + Duration::from_secs(10);
-        while story.world.next().is_some_and(|next| next <= end) {
-            story.step();
+        scenario
+            .world
+            .crash(Scenario::node_index(scenario.coordinator), None);
+        let end = scenario.world.now() + Duration::from_secs(10);
+        while scenario.world.next().is_some_and(|next| next <= end) {
+            scenario.step();
         }
-        let in_doubt = &story.in_doubt;
+        let in_doubt = &scenario.in_doubt;
         assert!(in_doubt.is_empty(), "after {steps} steps: {in_doubt:?}");
-        seen.extend(story.outcomes.into_values());
+        seen.extend(scenario.outcomes.into_values());
     }
     assert_eq!(seen, BTreeSet::from([Outcome::Commit, Outcome::Abort]));
 }
@@ -308,7 +312,7 @@ fn transactions_commit_with_any_one_link_cut() {
     let (detection, relayed) = (Duration::from_secs(2), Duration::from_millis(300));
     let nodes = || (1..=5).map(NodeId);
     for replicas in [1, 3, 5] {
-        let mut story = Story::with_replicas(replicas);
+        let mut story = Scenario::with_replicas(replicas);
         let links = nodes().flat_map(|from| nodes().map(move |to| (from, to)));
         for (from, to) in links.filter(|(from, to)| from != to) {
             for cuts in [&[(from, to)][..], &[(from, to), (to, from)]] {
@@ -351,8 +355,8 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
     while world.next().is_some_and(|next| next <= end) {
         world.step().expect("every promise holds");
     }
-    let mut told = world.take_told();
-    told.retain(|(_, event)| {
+    let mut events = world.take_told();
+    events.retain(|(_, event)| {
         matches!(
             event,
             Event::Rejected {
@@ -361,7 +365,7 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
             }
         )
     });
-    let nodes: Vec<_> = told.into_iter().map(|(node, _)| node).collect();
+    let nodes: Vec<_> = events.into_iter().map(|(node, _)| node).collect();
     assert_eq!(nodes, [leader]);
 }
 

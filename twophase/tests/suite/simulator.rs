@@ -136,8 +136,8 @@ impl<const BROKEN: bool> Algorithm for Plain<BROKEN> {
     fn service(options: &Options, members: &Members, node: NodeId, boot: Boot) -> CommitService {
         TwoPhase::service(options, members, node, boot)
     }
-    fn draw(members: &Members, chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
-        TwoPhase::draw(members, chance)
+    fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
+        TwoPhase::draw(members, rng)
     }
     fn outside(_: &Options) -> &'static [FaultKind] {
         &[FaultKind::Cut, FaultKind::Pause]
@@ -151,30 +151,30 @@ impl<const BROKEN: bool> Algorithm for Plain<BROKEN> {
 /// needed.
 #[test]
 fn an_algorithm_for_atomic_commit_may_leave_needed_at_its_default() {
-    let calm = Settings {
+    let no_faults = Settings {
         faults: Vec::new(),
         ..Settings::default()
     };
-    hold::<Plain<false>>(0..20, &calm, &|_| {});
+    hold::<Plain<false>>(0..20, &no_faults, &|_| {});
 }
 
 #[test]
 fn a_minimised_run_has_no_fault_that_the_algorithm_does_not_tolerate() {
     let is_outside = |kind: &FaultKind| [FaultKind::Cut, FaultKind::Pause].contains(kind);
     for seed in 0..20 {
-        let again = |settings: &Settings| {
+        let rerun = |settings: &Settings| {
             // The default fault list excludes these faults. Any other list may include them.
             let is_default = settings.faults == KINDS;
             assert!(is_default || !settings.faults.iter().any(is_outside));
             run::<Plain<true>>(seed, settings)
         };
-        let minimal = minimise(&Settings::default(), &again).expect("a bug is planted");
+        let minimal = minimise(&Settings::default(), &rerun).expect("a bug is planted");
         assert!(!minimal.outcome.faults.keys().any(is_outside));
     }
 }
 
 /// The failure message of a test with these settings and option changes.
-fn said(settings: &Settings, adjust: fn(&mut Options)) -> String {
+fn failure_message(settings: &Settings, adjust: fn(&mut Options)) -> String {
     let failed = catch_unwind(|| hold::<Plain<true>>(7..8, settings, &adjust));
     let panic = failed.expect_err("a bug is planted");
     *panic.downcast().expect("a text")
@@ -182,8 +182,8 @@ fn said(settings: &Settings, adjust: fn(&mut Options)) -> String {
 
 #[test]
 fn a_failing_seed_is_replayed_under_the_options_of_its_test() {
-    let usual = Settings::default();
-    let drawn = said(&usual, |_| {});
+    let defaults = Settings::default();
+    let drawn = failure_message(&defaults, |_| {});
     let command = "replay with: cargo xtask sim --algorithm plain --seed 7";
     assert!(drawn.contains(command), "{drawn}");
     let limited = Settings {
@@ -191,8 +191,8 @@ fn a_failing_seed_is_replayed_under_the_options_of_its_test() {
         ..Settings::default()
     };
     for text in [
-        said(&usual, |options| options.resend *= 2),
-        said(&limited, |_| {}),
+        failure_message(&defaults, |options| options.resend *= 2),
+        failure_message(&limited, |_| {}),
     ] {
         assert!(!text.contains("cargo xtask"), "{text}");
         assert!(text.contains("run_with::<"), "{text}");

@@ -215,7 +215,7 @@ fn short(value: &[u8]) -> impl fmt::Display + '_ {
 /// Splits a history by key, keeping keys and operations in order of appearance. Reads with an
 /// unknown outcome constrain nothing: they are counted but otherwise ignored.
 fn by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizable> {
-    let mut places: HashMap<&Bytes, usize> = HashMap::new();
+    let mut key_indexes: HashMap<&Bytes, usize> = HashMap::new();
     let mut keys: Vec<(&Bytes, Vec<Op<'_>>)> = Vec::new();
     for entry in entries {
         let key = match &entry.operation {
@@ -224,7 +224,7 @@ fn by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizab
             | kv::Operation::CompareAndSet { key, .. } => key,
             kv::Operation::WhoLeads {} => continue,
         };
-        let place = *places.entry(key).or_insert_with(|| {
+        let key_index = *key_indexes.entry(key).or_insert_with(|| {
             keys.push((key, Vec::new()));
             keys.len() - 1
         });
@@ -232,7 +232,7 @@ fn by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonlinearizab
             key: key.clone(),
             detail,
         })?;
-        keys[place].1.push(op);
+        keys[key_index].1.push(op);
     }
     Ok(keys)
 }

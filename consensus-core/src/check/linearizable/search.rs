@@ -74,7 +74,7 @@ impl<'a> Register<'a> {
                 value,
                 position,
             } if spec == Spec::Versions => {
-                next.see(version)?;
+                next.observe_version(version)?;
                 let explained = match (value, self.value) {
                     (None, _) => true,
                     (Some(seen), None) => seen.is_empty(),
@@ -92,7 +92,7 @@ impl<'a> Register<'a> {
             } => {
                 if spec == Spec::Versions {
                     if let Some(expected) = expected {
-                        next.see(expected)?;
+                        next.observe_version(expected)?;
                     }
                     next.write(done)?;
                 }
@@ -103,7 +103,7 @@ impl<'a> Register<'a> {
     }
 
     /// Observes that the current version is `version`. Returns `None` if that is impossible.
-    fn see(&mut self, version: u64) -> Option<()> {
+    fn observe_version(&mut self, version: u64) -> Option<()> {
         let possible = if self.exact {
             version == self.version
         } else {

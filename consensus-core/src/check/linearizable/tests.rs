@@ -94,11 +94,11 @@ pub(super) fn report(history: &[Entry]) -> Report {
 }
 
 #[track_caller]
-fn rejects(history: &[Entry], says: &str) {
+fn rejects(history: &[Entry], expected_text: &str) {
     let error = check(history)
         .expect_err("no order explains this")
         .to_string();
-    assert!(error.contains(says), "{error}");
+    assert!(error.contains(expected_text), "{error}");
     for (_, ops) in by_key(history).expect("the operations are well-formed") {
         let spec = if method(&ops) == Method::Zones {
             search::Spec::Values
@@ -120,17 +120,17 @@ fn concurrent_operations_may_take_effect_in_either_order() {
 /// The second write reused the version of the first, which no client had read.
 #[test]
 fn a_lost_write_that_was_overwritten_is_seen_by_its_version() {
-    let with = |version| {
+    let history_with = |version| {
         [
             put((0, 10), 1, "a"),
             put((20, 30), version, "b"),
             get((40, 50), version, "b"),
         ]
     };
-    report(&with(1));
-    let error = check_versions(&with(1)).expect_err("two writes made version 1");
+    report(&history_with(1));
+    let error = check_versions(&history_with(1)).expect_err("two writes made version 1");
     assert!(error.detail.contains("one version, two writes"), "{error}");
-    assert_eq!(check_versions(&with(2)), Ok(()));
+    assert_eq!(check_versions(&history_with(2)), Ok(()));
 }
 
 #[test]

@@ -22,20 +22,20 @@ struct Step {
     after: u64,
     /// 0: unknown outcome, took effect. 1: unknown outcome, did not take effect. Otherwise the
     /// outcome is known.
-    fate: u8,
+    outcome_draw: u8,
     corrupt: u8,
-    by: u64,
+    corruption: u64,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = (0..6u8, 0..25u64, 0..25u64, 0..10u8, 0..10u8, 0..4u64).prop_map(
-        |(kind, before, after, fate, corrupt, by)| Step {
+        |(kind, before, after, outcome_draw, corrupt, corruption)| Step {
             kind,
             before,
             after,
-            fate,
+            outcome_draw,
             corrupt,
-            by,
+            corruption,
         },
     );
     proptest::collection::vec(step, 1..9)
@@ -47,16 +47,18 @@ fn build(steps: &[Step], conditional: bool, log: bool) -> Vec<Entry> {
     let (mut version, mut value) = (0, String::new());
     let mut history = Vec::new();
     for (i, step) in steps.iter().enumerate() {
-        let moment = 50 + 10 * i as u64;
-        let span = (moment - step.before, moment + step.after);
+        let effective_at = 50 + 10 * i as u64;
+        let span = (effective_at - step.before, effective_at + step.after);
         let new = format!("v{i}");
-        let effective = step.fate != 1;
-        let mut made = match step.kind {
+        let effective = step.outcome_draw != 1;
+        let mut operation = match step.kind {
             0 | 4 | 5 => get(span, version, &value),
-            1 if conditional && step.by != 0 => cas(span, version, &new, written(version + 1)),
+            1 if conditional && step.corruption != 0 => {
+                cas(span, version, &new, written(version + 1))
+            }
             2 if conditional => {
-                let expected = version + step.by;
-                if step.by == 0 {
+                let expected = version + step.corruption;
+                if step.corruption == 0 {
                     cas(span, expected, &new, written(version + 1))
                 } else {
                     cas(span, expected, &new, mismatch(version))
@@ -64,16 +66,16 @@ fn build(steps: &[Step], conditional: bool, log: bool) -> Vec<Entry> {
             }
             _ => put(span, version + 1, &new),
         };
-        if effective && matches!(made.outcome, Some(kv::Outcome::Written { .. })) {
+        if effective && matches!(operation.outcome, Some(kv::Outcome::Written { .. })) {
             (version, value) = (version + 1, new);
         }
         if log {
-            set_position(&mut made, 3 * i as u64 + 3);
+            set_position(&mut operation, 3 * i as u64 + 3);
         }
-        if step.fate < 2 {
-            (made.outcome, made.returned) = (None, None);
+        if step.outcome_draw < 2 {
+            (operation.outcome, operation.returned) = (None, None);
         }
-        history.push(made);
+        history.push(operation);
     }
     history
 }
@@ -81,18 +83,19 @@ fn build(steps: &[Step], conditional: bool, log: bool) -> Vec<Entry> {
 fn corrupt(history: &mut [Entry], steps: &[Step]) {
     for (entry, step) in history.iter_mut().zip(steps) {
         match (step.corrupt, &mut entry.outcome) {
-            (0, _) => entry.invoked = at(50 + 20 * step.by),
+            (0, _) => entry.invoked = at(50 + 20 * step.corruption),
             (1, _) => {
-                entry.invoked = entry.invoked + core::time::Duration::from_millis(9 * step.by)
+                entry.invoked =
+                    entry.invoked + core::time::Duration::from_millis(9 * step.corruption)
             }
             (2, Some(kv::Outcome::Value { version, value, .. })) => {
-                *version = Version(step.by);
-                *value = Bytes::from(format!("v{}", step.by));
+                *version = Version(step.corruption);
+                *value = Bytes::from(format!("v{}", step.corruption));
             }
-            (3, Some(kv::Outcome::Written { version, .. })) => version.0 = 1 + step.by,
-            (3, Some(kv::Outcome::Value { version, .. })) => version.0 = step.by,
-            (3, Some(kv::Outcome::Mismatch { version, .. })) => version.0 = step.by,
-            (4, Some(_)) => set_position(entry, 4 * step.by),
+            (3, Some(kv::Outcome::Written { version, .. })) => version.0 = 1 + step.corruption,
+            (3, Some(kv::Outcome::Value { version, .. })) => version.0 = step.corruption,
+            (3, Some(kv::Outcome::Mismatch { version, .. })) => version.0 = step.corruption,
+            (4, Some(_)) => set_position(entry, 4 * step.corruption),
             (5, outcome) => {
                 *outcome = None;
                 entry.returned = None;
@@ -195,7 +198,7 @@ fn large(count: usize, clients: usize, keys: u64, conditional: bool) -> Vec<Entr
     let step = 1_000;
     (0..count)
         .map(|i| {
-            let moment = (i + clients) as u64 * step;
+            let effective_at = (i + clients) as u64 * step;
             let reach = clients as u64 * step / 2;
             let key = random.random_range(0..keys);
             let (version, value) = &mut versions[key as usize];
@@ -227,8 +230,10 @@ fn large(count: usize, clients: usize, keys: u64, conditional: bool) -> Vec<Entr
             };
             Entry {
                 client: (i % clients) as u32,
-                invoked: Time::from_nanos(moment - random.random_range(0..reach)),
-                returned: Some(Time::from_nanos(moment + random.random_range(0..reach))),
+                invoked: Time::from_nanos(effective_at - random.random_range(0..reach)),
+                returned: Some(Time::from_nanos(
+                    effective_at + random.random_range(0..reach),
+                )),
                 operation,
                 outcome: Some(outcome),
             }
@@ -237,7 +242,7 @@ fn large(count: usize, clients: usize, keys: u64, conditional: bool) -> Vec<Entr
 }
 
 /// A hundred thousand in a debug build, a million in a release build.
-const MANY: usize = if cfg!(debug_assertions) {
+const OPERATION_COUNT: usize = if cfg!(debug_assertions) {
     100_000
 } else {
     1_000_000
@@ -245,19 +250,19 @@ const MANY: usize = if cfg!(debug_assertions) {
 
 #[test]
 fn many_operations_of_512_clients_are_checked_by_zones() {
-    many(false);
+    check_large_history(false);
 }
 
 #[test]
 fn many_operations_of_512_clients_are_checked_by_witness() {
-    many(true);
+    check_large_history(true);
 }
 
-fn many(conditional: bool) {
+fn check_large_history(conditional: bool) {
     for keys in [1, 1_000] {
-        let mut history = large(MANY, 512, keys, conditional);
+        let mut history = large(OPERATION_COUNT, 512, keys, conditional);
         let report = report(&history);
-        assert_eq!(report.operations, MANY);
+        assert_eq!(report.operations, OPERATION_COUNT);
         assert_eq!(report.witness as u64, if conditional { keys } else { 0 });
         // Make a single read stale.
         let read = history

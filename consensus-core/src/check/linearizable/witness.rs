@@ -240,7 +240,7 @@ impl<'a, 'b> Order<'a, 'b> {
         self.position = match position(op) {
             None => next,
             Some(position) if position >= next => position,
-            Some(position) => return Err(out_of_place(op, position, next)),
+            Some(position) => return Err(describe_misplaced(op, position, next)),
         };
         self.follow(op)
     }
@@ -248,7 +248,7 @@ impl<'a, 'b> Order<'a, 'b> {
     fn read(&mut self, op: &'a Op<'b>) -> Result<(), String> {
         match position(op) {
             Some(position) if position < self.position => {
-                return Err(out_of_place(op, position, self.position));
+                return Err(describe_misplaced(op, position, self.position));
             }
             Some(position) => self.position = position,
             None => {}
@@ -269,6 +269,6 @@ impl<'a, 'b> Order<'a, 'b> {
     }
 }
 
-fn out_of_place(op: &Op<'_>, position: u64, least: u64) -> String {
-    format!("{op} at position {position}, but by its version it stands at {least} or later")
+fn describe_misplaced(op: &Op<'_>, position: u64, min_version: u64) -> String {
+    format!("{op} at position {position}, but by its version it stands at {min_version} or later")
 }

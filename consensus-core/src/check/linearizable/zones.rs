@@ -131,11 +131,11 @@ fn join<'a, 'b>(cluster: &mut Cluster<'a, 'b>, read: &'a Op<'b>) -> Result<(), S
     Ok(())
 }
 
-fn describe_conflict(one: &Cluster<'_, '_>, other: &Cluster<'_, '_>) -> String {
+fn describe_conflict(first: &Cluster<'_, '_>, other: &Cluster<'_, '_>) -> String {
     let side = |cluster: &Cluster<'_, '_>| match cluster.earliest {
         Some(earliest) if core::ptr::eq(earliest, cluster.latest) => format!("{earliest}"),
         Some(earliest) => format!("{earliest} until {}", cluster.latest),
         None => format!("nothing is written until {}", cluster.latest),
     };
-    format!("{}; but within that time {}", side(one), side(other))
+    format!("{}; but within that time {}", side(first), side(other))
 }

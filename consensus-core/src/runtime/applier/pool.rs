@@ -40,15 +40,15 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(in crate::runtime) struct Pool {
     queue: Arc<Queue>,
     dispatcher: AbortHandle,
-    /// The number of live [`Submitted`] guards.
+    /// The number of live [`InFlightGuard`] guards.
     submitted: AtomicUsize,
 }
 
 /// Counts a job as in flight until the task that waits for it has resumed and dropped this guard.
 #[must_use]
-pub(super) struct Submitted<'a>(&'a Pool);
+pub(super) struct InFlightGuard<'a>(&'a Pool);
 
-impl Drop for Submitted<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.submitted.fetch_sub(1, Relaxed);
     }
@@ -67,8 +67,8 @@ impl Pool {
         let id = Handle::current().id();
         let mut pools = lock(&POOLS);
         pools.retain(|(_, pool)| pool.strong_count() > 0);
-        let mut own = pools.iter().filter(|(other, _)| *other == id);
-        if let Some(pool) = own.find_map(|(_, pool)| pool.upgrade()) {
+        let mut runtime_pools = pools.iter().filter(|(other, _)| *other == id);
+        if let Some(pool) = runtime_pools.find_map(|(_, pool)| pool.upgrade()) {
             return pool;
         }
         let queue = Arc::<Queue>::default();
@@ -83,9 +83,9 @@ impl Pool {
     }
 
     /// Runs `job` on a blocking thread.
-    pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) -> Submitted<'_> {
+    pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) -> InFlightGuard<'_> {
         let is_alone = self.submitted.fetch_add(1, Relaxed) == 0;
-        let submitted = Submitted(self);
+        let submitted = InFlightGuard(self);
         if is_alone {
             // Bypass the queue, which would add a fifth to a single client's latency.
             spawn_blocking(job);
@@ -145,35 +145,38 @@ async fn dispatch(queue: Arc<Queue>) {
 
 /// A thread that runs jobs until the queue is empty.
 struct Worker {
-    begun: oneshot::Receiver<()>,
-    ended: JoinHandle<()>,
+    started: oneshot::Receiver<()>,
+    thread: JoinHandle<()>,
 }
 
 impl Worker {
     fn start(queue: &Arc<Queue>) -> Self {
-        let (begins, begun) = oneshot::channel();
+        let (started_tx, started_rx) = oneshot::channel();
         let queue = Arc::clone(queue);
-        let ended = spawn_blocking(move || {
-            drop(begins);
+        let thread = spawn_blocking(move || {
+            drop(started_tx);
             while let Some(job) = queue.pop() {
                 // A panic must not keep the remaining jobs from running.
                 let _ = catch_unwind(AssertUnwindSafe(job));
             }
         });
-        Self { begun, ended }
+        Self {
+            started: started_rx,
+            thread,
+        }
     }
 
     async fn ends_in_time(mut self) -> bool {
-        if timeout(STALL_TIMEOUT, &mut self.ended).await.is_ok() {
+        if timeout(STALL_TIMEOUT, &mut self.thread).await.is_ok() {
             return true;
         }
-        if self.begun.try_recv() != Err(TryRecvError::Empty) {
+        if self.started.try_recv() != Err(TryRecvError::Empty) {
             return false;
         }
         // The worker has not started: the runtime has no free thread, or the system no free CPU.
         // Requesting more threads would not help.
-        let _ = self.begun.await;
-        timeout(STALL_TIMEOUT, self.ended).await.is_ok()
+        let _ = self.started.await;
+        timeout(STALL_TIMEOUT, self.thread).await.is_ok()
     }
 }
 
@@ -205,13 +208,13 @@ mod tests {
     #[expect(clippy::await_holding_lock, reason = "the jobs must block meanwhile")]
     #[tokio::test]
     async fn a_job_runs_behind_and_after_others_that_hang_or_panic() {
-        let (pool, door) = (Pool::current(), Arc::new(RwLock::new(())));
-        let closed = door.write().expect("new");
+        let (pool, blocker) = (Pool::current(), Arc::new(RwLock::new(())));
+        let closed = blocker.write().expect("new");
         let _first = pool.submit(|| ());
         let _ = pool.submit(|| panic!("as the test wants"));
         for _ in 0..40 {
-            let door = Arc::clone(&door);
-            let _ = pool.submit(move || drop(door.read()));
+            let blocker = Arc::clone(&blocker);
+            let _ = pool.submit(move || drop(blocker.read()));
         }
         for _ in 0..2 {
             let (done, has_run) = oneshot::channel();

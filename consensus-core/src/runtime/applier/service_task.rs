@@ -116,14 +116,14 @@ impl<A: Algorithm> ServiceChannel<A> {
         &self,
         now: Time,
         log_bytes: u64,
-        told: &mut Vec<A::Event>,
+        new_events: &mut Vec<A::Event>,
         events_limit: usize,
     ) {
-        if told.is_empty() {
+        if new_events.is_empty() {
             return;
         }
-        let is_urgent = !told.iter().all(A::can_wait);
-        self.waiting.fetch_add(told.len(), SeqCst);
+        let is_urgent = !new_events.iter().all(A::can_wait);
+        self.waiting.fetch_add(new_events.len(), SeqCst);
         {
             let mut events = lock(&self.events);
             let bytes = log_bytes - mem::replace(&mut events.log_bytes, log_bytes);
@@ -132,7 +132,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             if is_urgent {
                 events.since.get_or_insert(now);
             }
-            events.events.append(told);
+            events.events.append(new_events);
             // Wake the service for non-urgent events too if it is behind: the node may stop reading
             // until they are handled, and then no urgent event would follow.
             if !is_urgent && !self.is_behind(events_limit) {
@@ -211,11 +211,11 @@ impl<A: Algorithm> ServiceChannel<A> {
         }
     }
 
-    fn request(&self, asked: &mut Vec<A::Request>) {
-        if asked.is_empty() {
+    fn request(&self, requests: &mut Vec<A::Request>) {
+        if requests.is_empty() {
             return;
         }
-        lock(&self.requests).append(asked);
+        lock(&self.requests).append(requests);
         self.pump.notify();
     }
 }
@@ -231,7 +231,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
     events_limit: usize,
 ) {
     // Notifies the pump even if the service panics.
-    let _ended = Ended(&channel);
+    let _ended = ExitGuard(&channel);
     let mut events = Vec::new();
     let mut next_yield = Time::default();
     loop {
@@ -263,7 +263,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
         }
         let next = runner
             .next_wake()
-            .map(|moment| runner.clock.instant(moment));
+            .map(|deadline| runner.clock.instant(deadline));
         woken(&channel.service, next).await;
     }
 }
@@ -296,7 +296,7 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
     ServiceRunner<A>: Send + 'static,
     ServiceChannel<A>: Send + Sync + 'static,
 {
-    let _ended = Ended(&channel);
+    let _ended = ExitGuard(&channel);
     // Start outside the pool, because the service first restores its state.
     let mut short_in_a_row = 0_u8;
     loop {
@@ -305,18 +305,20 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
             return;
         }
         let next = runner.next_wake();
-        let is_due = next.is_some_and(|moment| moment <= runner.clock.now());
+        let is_due = next.is_some_and(|deadline| deadline <= runner.clock.now());
         if channel.is_needed.load(SeqCst) || is_due || runner.take_calls() {
             channel.service.cancel_wait();
             let pool = pool.as_deref().filter(|_| short_in_a_row >= POOLED_AFTER);
-            let Some((back, took)) = work_aside(runner, &channel, events_limit, pool).await else {
+            let Some((returned_runner, elapsed)) =
+                work_aside(runner, &channel, events_limit, pool).await
+            else {
                 return;
             };
-            runner = back;
+            runner = returned_runner;
             // A duration of zero means that a test has paused the clock. The pool could then never
             // detect a service that stalls it. A simulation delays jobs in virtual time instead.
-            let is_timed = !took.is_zero() || crate::platform::simulated().is_some();
-            short_in_a_row = match is_timed && took <= SHORT {
+            let is_timed = !elapsed.is_zero() || crate::platform::simulated().is_some();
+            short_in_a_row = match is_timed && elapsed <= SHORT {
                 true => short_in_a_row.saturating_add(1),
                 false => 0,
             };
@@ -328,7 +330,7 @@ pub(in crate::runtime) async fn run_aside<A: Algorithm>(
         }
         woken(
             &channel.service,
-            next.map(|moment| runner.clock.instant(moment)),
+            next.map(|deadline| runner.clock.instant(deadline)),
         )
         .await;
     }
@@ -351,11 +353,11 @@ where
     channel.working.store(since, SeqCst);
     channel.lacks_thread.store(true, SeqCst);
     let waiting = Arc::new(Mutex::new(Some(runner)));
-    let (taken, shared) = (Arc::clone(&waiting), Arc::clone(channel));
+    let (runner_slot, shared) = (Arc::clone(&waiting), Arc::clone(channel));
     let (done, mut working) = oneshot::channel();
     let is_pooled = pool.is_some();
     let job = move || {
-        let Some(runner) = lock(&taken).take() else {
+        let Some(runner) = lock(&runner_slot).take() else {
             return;
         };
         let work = AssertUnwindSafe(|| work(runner, &shared, events_limit, is_pooled));
@@ -392,24 +394,24 @@ fn work<A: Algorithm>(
     is_pooled: bool,
 ) -> (ServiceRunner<A>, Duration) {
     channel.lacks_thread.store(false, SeqCst);
-    let (began, mut events) = (runner.clock.now(), Vec::new());
+    let (started_at, mut events) = (runner.clock.now(), Vec::new());
     while !channel.stopping.load(SeqCst) && runner.broken.is_none() {
         if !apply(&mut runner, channel, &mut events, events_limit) || is_pooled {
             channel.working.store(0, SeqCst);
             break;
         }
     }
-    let took = runner.clock.now().since(began);
-    (runner, took)
+    let elapsed = runner.clock.now().since(started_at);
+    (runner, elapsed)
 }
 
 /// Sleeps until the service is notified, or until `next`.
 async fn woken(service: &EventCount, next: Option<Instant>) {
     match next {
         None => service.wait().await,
-        Some(moment) => tokio::select! {
+        Some(deadline) => tokio::select! {
             () = service.wait() => {}
-            () = sleep_until(moment) => {}
+            () = sleep_until(deadline) => {}
         },
     }
 }
@@ -422,10 +424,10 @@ fn apply<A: Algorithm>(
     events_limit: usize,
 ) -> bool {
     let (since, bytes) = channel.take_events(events);
-    let asked = runner.take_calls();
+    let has_calls = runner.take_calls();
     let now = runner.clock.now();
-    let due = runner.next_wake().is_some_and(|moment| moment <= now);
-    if events.is_empty() && !asked && !due {
+    let due = runner.next_wake().is_some_and(|deadline| deadline <= now);
+    if events.is_empty() && !has_calls && !due {
         return false;
     }
     let count = events.len();
@@ -433,11 +435,11 @@ fn apply<A: Algorithm>(
     // A batch of large commands may take seconds, while the group's writes may be waiting for this
     // node. Report progress after each event, so that the pump resumes reading as soon as there is
     // space.
-    let each = bytes / count.max(1) as u64;
-    let begun = Cell::new(0_usize);
+    let bytes_per_event = bytes / count.max(1) as u64;
+    let started_count = Cell::new(0_usize);
     runner.handle_events(now, events, || {
-        if each > EVENT_BYTES && begun.replace(begun.get() + 1) > 0 {
-            channel.handled(1, each, events_limit);
+        if bytes_per_event > EVENT_BYTES && started_count.replace(started_count.get() + 1) > 0 {
+            channel.handled(1, bytes_per_event, events_limit);
         }
         channel.stopping.load(SeqCst)
     });
@@ -460,16 +462,16 @@ fn apply<A: Algorithm>(
             .span(runner.clock.now().since(since));
     }
     if count > 0 {
-        let reported = begun.get().saturating_sub(1);
-        let bytes_left = bytes - each * reported as u64;
+        let reported = started_count.get().saturating_sub(1);
+        let bytes_left = bytes - bytes_per_event * reported as u64;
         channel.handled(count - reported, bytes_left, events_limit);
     }
     true
 }
 
-struct Ended<'a, A: Algorithm>(&'a ServiceChannel<A>);
+struct ExitGuard<'a, A: Algorithm>(&'a ServiceChannel<A>);
 
-impl<A: Algorithm> Drop for Ended<'_, A> {
+impl<A: Algorithm> Drop for ExitGuard<'_, A> {
     fn drop(&mut self) {
         self.0.ended.store(true, SeqCst);
         self.0.open.store(0, SeqCst);

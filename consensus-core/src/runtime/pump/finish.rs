@@ -40,12 +40,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 tokio::task::yield_now().await;
             }
             self.write(now);
-            self.tell(now);
+            self.deliver_events(now);
             self.worked = true;
         } else {
-            let told = self.tell(now);
-            self.worked |= told;
-            if told && yields {
+            let has_delivered = self.deliver_events(now);
+            self.worked |= has_delivered;
+            if has_delivered && yields {
                 tokio::task::yield_now().await;
             }
             self.outbound.flush(now);
@@ -134,9 +134,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     }
 
     /// Passes the batch's events to the application. Returns whether there were any.
-    fn tell(&mut self, now: Time) -> bool {
+    fn deliver_events(&mut self, now: Time) -> bool {
         let events = &mut self.outbound.events;
-        let told = !events.is_empty();
+        let has_delivered = !events.is_empty();
         self.told += events.len() as u64;
         match &mut self.application {
             Application::Together(runner) => {
@@ -156,7 +156,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 channel.tell(now, self.records.bytes + self.entries.bytes, events, limit);
             }
         }
-        told
+        has_delivered
     }
 
     fn count(&self) {

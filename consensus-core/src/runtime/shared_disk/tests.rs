@@ -4,9 +4,9 @@ use super::*;
 
 /// Stores appends, and never reports them by itself.
 #[derive(Clone, Default)]
-struct Slow(Arc<Mutex<Vec<Append>>>);
+struct StalledDisk(Arc<Mutex<Vec<Append>>>);
 
-impl Disk for Slow {
+impl Disk for StalledDisk {
     fn append(&mut self, append: Append) {
         lock(&self.0).push(append);
     }
@@ -23,7 +23,7 @@ impl Disk for Slow {
     }
 }
 
-fn of(group: u32, first: u64, bytes: usize) -> Append {
+fn append_of(group: u32, first: u64, bytes: usize) -> Append {
     let mut append = Append::new(GroupId(group), Lsn(first));
     append.push(|out| out.resize(bytes, 7));
     append
@@ -31,21 +31,24 @@ fn of(group: u32, first: u64, bytes: usize) -> Append {
 
 #[test]
 fn each_group_is_notified_of_its_own_records_and_waits_for_no_other() {
-    let (slow, reports) = (Slow::default(), SharedReports::default());
+    let (slow, reports) = (StalledDisk::default(), SharedReports::default());
     let completion = reports.completion();
     let disk = SharedDisk::new(slow.clone(), reports);
-    let (mut one, ones) = disk.group(GroupId(1));
-    let (mut two, twos) = disk.group(GroupId(2));
-    one.append(of(1, 1, 100));
-    one.append(of(1, 2, 10));
-    two.append(of(2, 9, 1));
-    assert_eq!((one.backlog(), two.backlog()), (110, 1));
+    let (mut first_disk, first_reports) = disk.group(GroupId(1));
+    let (mut second_disk, twos) = disk.group(GroupId(2));
+    first_disk.append(append_of(1, 1, 100));
+    first_disk.append(append_of(1, 2, 10));
+    second_disk.append(append_of(2, 9, 1));
+    assert_eq!((first_disk.backlog(), second_disk.backlog()), (110, 1));
     completion.durable(GroupId(1), Lsn(1));
-    assert_eq!((ones.durable(), twos.durable()), (Lsn(1), Lsn::ZERO));
-    assert_eq!((one.backlog(), two.backlog()), (10, 1));
+    assert_eq!(
+        (first_reports.durable(), twos.durable()),
+        (Lsn(1), Lsn::ZERO)
+    );
+    assert_eq!((first_disk.backlog(), second_disk.backlog()), (10, 1));
     completion.durable(GroupId(1), Lsn(2));
     completion.durable(GroupId(2), Lsn(9));
-    drop((one, two));
+    drop((first_disk, second_disk));
     // The group may get another replica now, whose LSNs continue.
     let (_again, reports) = disk.group(GroupId(1));
     assert_eq!(reports.durable(), Lsn::ZERO);
@@ -55,41 +58,41 @@ fn each_group_is_notified_of_its_own_records_and_waits_for_no_other() {
 fn a_failure_stops_every_group_those_that_come_later_too() {
     let reports = SharedReports::default();
     let completion = reports.completion();
-    let disk = SharedDisk::new(Slow::default(), reports);
-    let (mut one, ones) = disk.group(GroupId(1));
-    one.append(of(1, 1, 100));
+    let disk = SharedDisk::new(StalledDisk::default(), reports);
+    let (mut first_disk, first_reports) = disk.group(GroupId(1));
+    first_disk.append(append_of(1, 1, 100));
     completion.full(true);
     completion.failed(DiskFailure::Broken {
         operation: "fdatasync",
         file: "a".into(),
         reason: "b".into(),
     });
-    assert!(ones.failure().is_some() && ones.is_full());
+    assert!(first_reports.failure().is_some() && first_reports.is_full());
     let (_two, twos) = disk.group(GroupId(2));
     assert!(twos.failure().is_some() && twos.is_full());
     // The drop does not wait for records that will never be written.
-    drop(one);
+    drop(first_disk);
 }
 
 #[test]
 fn unwritten_records_of_a_full_disk_are_reported() {
     let reports = SharedReports::default();
     let completion = reports.completion();
-    let disk = SharedDisk::new(Slow::default(), reports);
-    let (mut one, _ones) = disk.group(GroupId(1));
-    let (mut two, _twos) = disk.group(GroupId(2));
-    one.append(of(1, 1, 100));
-    two.append(of(2, 1, 100));
+    let disk = SharedDisk::new(StalledDisk::default(), reports);
+    let (mut first_disk, _ones) = disk.group(GroupId(1));
+    let (mut second_disk, _twos) = disk.group(GroupId(2));
+    first_disk.append(append_of(1, 1, 100));
+    second_disk.append(append_of(2, 1, 100));
     completion.durable(GroupId(2), Lsn(1));
     completion.full(true);
-    drop((one, two));
+    drop((first_disk, second_disk));
     assert!(!disk.is_written(GroupId(1)) && disk.is_written(GroupId(2)));
     // The disk has space again.
     completion.full(false);
-    let (mut one, _ones) = disk.group(GroupId(1));
-    one.append(of(1, 2, 100));
+    let (mut first_disk, _ones) = disk.group(GroupId(1));
+    first_disk.append(append_of(1, 2, 100));
     completion.durable(GroupId(1), Lsn(2));
-    drop(one);
+    drop(first_disk);
     assert!(disk.is_written(GroupId(1)));
 }
 
@@ -98,11 +101,11 @@ fn unwritten_records_of_a_full_disk_are_reported() {
 fn records_written_after_a_replica_has_stopped_are_reported() {
     let reports = SharedReports::default();
     let completion = reports.completion();
-    let disk = SharedDisk::new(Slow::default(), reports);
-    let (mut one, _ones) = disk.group(GroupId(1));
-    one.append(of(1, 1, 100));
+    let disk = SharedDisk::new(StalledDisk::default(), reports);
+    let (mut first_disk, _ones) = disk.group(GroupId(1));
+    first_disk.append(append_of(1, 1, 100));
     completion.full(true);
-    drop(one);
+    drop(first_disk);
     let record = Recovered {
         group: GroupId(2),
         lsn: Lsn(3),
@@ -123,26 +126,27 @@ fn records_written_after_a_replica_has_stopped_are_reported() {
 fn a_group_without_records_resumes_when_the_backlog_shrinks() {
     let reports = SharedReports::default();
     let completion = reports.completion();
-    let disk = SharedDisk::new(Slow::default(), reports);
-    let ((mut one, _ones), (two, twos)) = (disk.group(GroupId(1)), disk.group(GroupId(2)));
+    let disk = SharedDisk::new(StalledDisk::default(), reports);
+    let ((mut first_disk, _ones), (second_disk, twos)) =
+        (disk.group(GroupId(1)), disk.group(GroupId(2)));
     // Fake the backlog instead of allocating it.
     disk.common.waiting.fetch_add(WAITING_MAX, SeqCst);
-    one.append(of(1, 1, 100));
-    assert!(two.backlog() > WAITING_MAX);
+    first_disk.append(append_of(1, 1, 100));
+    assert!(second_disk.backlog() > WAITING_MAX);
     twos.wakeups().prepare_wait();
     completion.durable(GroupId(1), Lsn(1));
     assert!(!twos.wakeups().was_notified());
-    assert_eq!(one.backlog(), 0);
+    assert_eq!(first_disk.backlog(), 0);
     assert!(twos.wakeups().was_notified());
-    assert_eq!(two.backlog(), 0);
+    assert_eq!(second_disk.backlog(), 0);
 }
 
 #[test]
 fn an_idle_group_is_asked_to_reclaim() {
     let reports = SharedReports::default();
-    let disk = SharedDisk::new(Slow::default(), reports);
-    let ((_one, ones), (_two, twos)) = (disk.group(GroupId(1)), disk.group(GroupId(2)));
+    let disk = SharedDisk::new(StalledDisk::default(), reports);
+    let ((_one, first_reports), (_two, twos)) = (disk.group(GroupId(1)), disk.group(GroupId(2)));
     disk.reclaim();
-    assert!(ones.take_reclaim() && !twos.take_reclaim());
-    assert!(!ones.take_reclaim(), "once");
+    assert!(first_reports.take_reclaim() && !twos.take_reclaim());
+    assert!(!first_reports.take_reclaim(), "once");
 }

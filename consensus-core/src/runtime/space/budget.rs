@@ -80,7 +80,7 @@ struct State {
 
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
-    at: Instant,
+    taken_at: Instant,
     free: u64,
     log: LogUsage,
     unfinished_bytes: u64,
@@ -121,7 +121,7 @@ impl State {
     fn stay_paused(&mut self, now: Measurement) -> Duration {
         let pause = self.pause.get_or_insert(Pause {
             progress: now,
-            retried_at: now.at,
+            retried_at: now.taken_at,
             retry_after: RETRY_FIRST,
         });
         let before = pause.progress;
@@ -130,12 +130,12 @@ impl State {
         {
             pause.progress = now;
         }
-        if now.at - pause.progress.at.max(pause.retried_at) >= pause.retry_after {
-            pause.retried_at = now.at;
+        if now.taken_at - pause.progress.taken_at.max(pause.retried_at) >= pause.retry_after {
+            pause.retried_at = now.taken_at;
             pause.retry_after = (2 * pause.retry_after).min(RETRY_LAST);
             self.retries += 1;
         }
-        now.at - pause.progress.at
+        now.taken_at - pause.progress.taken_at
     }
 }
 
@@ -168,11 +168,11 @@ impl SpaceBudget {
         let mut state = lock(&self.state);
         state.remove(group);
         if state.claims.is_empty() {
-            self.lift(&mut state);
+            self.lift_limit(&mut state);
         }
     }
 
-    fn lift(&self, state: &mut State) {
+    fn lift_limit(&self, state: &mut State) {
         (state.pause, state.measurement) = (None, None);
         self.is_limited.store(false, Relaxed);
         self.is_exhausted.store(false, Relaxed);
@@ -193,7 +193,7 @@ impl SpaceBudget {
             None => state.remove(group),
         }
         let Some(now) = self.measure(&mut state, log, free) else {
-            self.lift(&mut state);
+            self.lift_limit(&mut state);
             return None;
         };
         let needed = state.claimed().saturating_sub(now.unfinished_bytes)
@@ -240,17 +240,17 @@ impl SpaceBudget {
         if state.claims.is_empty() {
             return None;
         }
-        let at = Instant::now();
+        let now = Instant::now();
         let ttl = match self.allowance.load(Relaxed) < AMPLE_BYTES / 2 {
             true => SHORT_MEASUREMENT_TTL,
             false => MEASUREMENT_TTL,
         };
         if state
             .measurement
-            .is_none_or(|last| last.log != log || at - last.at >= ttl)
+            .is_none_or(|last| last.log != log || now - last.taken_at >= ttl)
         {
             state.measurement = Some(Measurement {
-                at,
+                taken_at: now,
                 unfinished_bytes: self.unfinished_bytes.load(Relaxed),
                 free: free()?,
                 log,

@@ -42,20 +42,20 @@ impl Disk for ManualDisk {
 
 /// Records the messages that a node sends.
 #[derive(Clone, Default)]
-struct Sent {
+struct RecordingTransport {
     messages: Arc<Mutex<Vec<(NodeId, Message)>>>,
     /// Notified by every flush, if a separate task sends the messages.
     carrier: Option<Arc<Notify>>,
 }
 
-impl Sent {
+impl RecordingTransport {
     fn take(&self) -> Vec<(NodeId, Message)> {
         let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         core::mem::take(&mut *messages)
     }
 }
 
-impl Transport<Message> for Sent {
+impl Transport<Message> for RecordingTransport {
     fn send(&mut self, to: NodeId, message: Message) {
         let mut sent = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
         sent.push((to, message));
@@ -73,13 +73,20 @@ impl Transport<Message> for Sent {
 struct Bench {
     node: Running<Toy>,
     disk: Manual,
-    sent: Sent,
+    sent: RecordingTransport,
     completion: Box<dyn Completion>,
 }
 
-fn parts(recovered: Vec<Recovered>, options: Options) -> (NodeParts<Toy, Sent>, Manual, Sent) {
+fn parts(
+    recovered: Vec<Recovered>,
+    options: Options,
+) -> (
+    NodeParts<Toy, RecordingTransport>,
+    Manual,
+    RecordingTransport,
+) {
     let reports = Reports::new(GroupId(0));
-    let (disk, sent) = (Manual::default(), Sent::default());
+    let (disk, sent) = (Manual::default(), RecordingTransport::default());
     let parts = NodeParts {
         node: NodeId(1),
         boot: Boot(1),
@@ -101,14 +108,20 @@ fn bench(options: Options) -> Bench {
 }
 
 /// A node whose messages are sent by a separate task, once `carrier` is notified.
-fn carried(carrier: &Arc<Notify>, options: Options) -> Bench {
+fn bench_with_sender_task(carrier: &Arc<Notify>, options: Options) -> Bench {
     let (mut parts, disk, mut sent) = parts(Vec::new(), options);
     sent.carrier = Some(Arc::clone(carrier));
     parts.transport = sent.clone();
     run((parts, disk, sent))
 }
 
-fn run((parts, disk, sent): (NodeParts<Toy, Sent>, Manual, Sent)) -> Bench {
+fn run(
+    (parts, disk, sent): (
+        NodeParts<Toy, RecordingTransport>,
+        Manual,
+        RecordingTransport,
+    ),
+) -> Bench {
     let completion = Box::new(parts.reports.completion());
     let node = start(parts).expect("starts");
     Bench {
@@ -153,7 +166,7 @@ async fn a_held_message_leaves_when_its_record_is_on_disk() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_waits_for_others_learns_of_its_own_sync_with_their_response() {
     let bench = bench(Options::default());
-    let answered = tokio::spawn(call(&bench.node, "a"));
+    let call_task = tokio::spawn(call(&bench.node, "a"));
     settle().await;
     let before = bench.node.counts();
     let sync = Duration::from_millis(5);
@@ -165,7 +178,7 @@ async fn a_node_that_waits_for_others_learns_of_its_own_sync_with_their_response
     let number = 1 << 48 | 1 << 32 | 1;
     receive(bench.node.inbox(), Message::Stored { number }).await;
     settle().await;
-    assert!(answered.is_finished());
+    assert!(call_task.is_finished());
     let counts = bench.node.counts().since(&before);
     let measured = Duration::from_nanos(counts.sync_ns);
     assert_eq!((counts.sync_count, measured), (1, sync));
@@ -174,21 +187,21 @@ async fn a_node_that_waits_for_others_learns_of_its_own_sync_with_their_response
 #[tokio::test(start_paused = true)]
 async fn a_node_is_woken_by_the_own_sync_that_completes_a_majority() {
     let bench = bench(Options::default());
-    let answered = tokio::spawn(call(&bench.node, "a"));
+    let call_task = tokio::spawn(call(&bench.node, "a"));
     settle().await;
     let number = 1 << 48 | 1 << 32 | 1;
     receive(bench.node.inbox(), Message::Stored { number }).await;
     settle().await;
-    assert!(!answered.is_finished());
+    assert!(!call_task.is_finished());
     bench.completion.durable(GroupId(0), Lsn(1));
     settle().await;
-    assert!(answered.is_finished());
+    assert!(call_task.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
 async fn messages_are_sent_before_the_own_disk_is_woken() {
     let carrier = Arc::new(Notify::new());
-    let bench = carried(&carrier, Options::default());
+    let bench = bench_with_sender_task(&carrier, Options::default());
     settle().await;
     let _reply = call(&bench.node, "a");
     carrier.notified().await;
@@ -200,20 +213,20 @@ async fn messages_are_sent_before_the_own_disk_is_woken() {
 #[tokio::test(start_paused = true)]
 async fn a_response_is_sent_before_messages_that_are_not_urgent() {
     let carrier = Arc::new(Notify::new());
-    let bench = carried(&carrier, Options::default());
+    let bench = bench_with_sender_task(&carrier, Options::default());
     let (first, _second) = (call(&bench.node, "a"), call(&bench.node, "b"));
     settle().await;
     bench.completion.durable(GroupId(0), Lsn(2));
     settle().await;
     // Consume the notification of the earlier flushes.
     carrier.notified().await;
-    let answered = tokio::spawn(first);
+    let call_task = tokio::spawn(first);
     // One batch gets both the response to one call and the retry timer of the other.
     let number = 1 << 48 | 1 << 32 | 1;
     receive(bench.node.inbox(), Message::Stored { number }).await;
     tokio::time::advance(Duration::from_millis(50)).await;
     carrier.notified().await;
-    assert!(answered.is_finished());
+    assert!(call_task.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
@@ -222,7 +235,7 @@ async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
         idle_poll: Duration::from_secs(3600),
         ..Options::default()
     };
-    let bench = carried(&Arc::default(), options);
+    let bench = bench_with_sender_task(&Arc::default(), options);
     let reply = call(&bench.node, "a");
     settle().await;
     assert_eq!((bench.sent.take().len(), bench.disk.taken()), (2, 1));
@@ -339,13 +352,13 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_leaves() {
     assert_eq!(error.to_string(), failure.to_string());
     assert_eq!(bench.sent.take(), vec![]);
     assert_eq!(open.await, Answer::Unknown);
-    let late = bench
+    let late_delivery = bench
         .node
         .inbox()
         .receive(NodeId(2), Message::Stored { number: 1 }, 1);
-    assert!(late.await.is_err());
-    let again = bench.node.shutdown().await.expect_err("it had failed");
-    assert_eq!(again.to_string(), failure.to_string());
+    assert!(late_delivery.await.is_err());
+    let second_error = bench.node.shutdown().await.expect_err("it had failed");
+    assert_eq!(second_error.to_string(), failure.to_string());
 }
 
 #[tokio::test(start_paused = true)]
@@ -383,7 +396,7 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
         bench.completion.full(true);
         let read = call(&bench.node, "busy").await;
         assert_eq!(read, Answer::Refused(Refusal::Busy), "by the service");
-        let manage = async |what| bench.node.handle().manage(what).await;
+        let manage = async |request| bench.node.handle().manage(request).await;
         let transfer = manage(Manage::Transfer(None)).await;
         assert_eq!(transfer, Answer::Refused(Refusal::Unmanaged));
         let change = manage(Manage::Change(Vec::new())).await;
@@ -478,10 +491,10 @@ async fn a_sender_waits_while_the_inbox_is_full() {
     let sender = bench.node.inbox().clone();
     receive(&sender, Message::Store { number: 1 }).await;
     let mut second = Box::pin(receive(&sender, Message::Store { number: 2 }));
-    let waits = core::future::poll_fn(|context| {
+    let is_pending = core::future::poll_fn(|context| {
         core::task::Poll::Ready(second.as_mut().poll(context).is_pending())
     });
-    assert!(waits.await, "the pump has not run yet");
+    assert!(is_pending.await, "the pump has not run yet");
     second.await;
     settle().await;
     assert_eq!(bench.disk.taken(), 2);
@@ -506,16 +519,16 @@ async fn a_leader_is_reported_when_it_changes_and_not_with_each_status() {
     let bench = bench(Options::default());
     settle().await;
     let watch = bench.node.watch();
-    let mut led = watch.led();
-    let known = (crate::Epoch::ZERO, Some(NodeId(1)));
-    assert_eq!(*led.borrow_and_update(), known);
+    let mut leader_watch = watch.led();
+    let expected = (crate::Epoch::ZERO, Some(NodeId(1)));
+    assert_eq!(*leader_watch.borrow_and_update(), expected);
     for number in 1..=20 {
         let before = watch.status().at;
         receive(bench.node.inbox(), Message::Store { number }).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(watch.status().at > before, "a status was published");
     }
-    assert_eq!(led.has_changed().ok(), Some(false));
+    assert_eq!(leader_watch.has_changed().ok(), Some(false));
 }
 
 fn recovered(lsn: u64, number: u64) -> Recovered {

@@ -17,7 +17,7 @@ use std::sync::mpsc;
 use tokio::sync::watch;
 
 /// A generous timeout that only a failing test reaches.
-const LONG: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Like two nodes in one process on a machine with two CPUs.
 #[expect(
@@ -26,18 +26,18 @@ const LONG: Duration = Duration::from_secs(20);
 )]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_that_block_leave_a_thread_to_other_tasks() {
-    let door = Door::default();
+    let blocker = Door::default();
     let mut nodes = Vec::new();
     for _ in 0..2 {
-        nodes.extend(cluster::<Toy>(1, &door, &apart()).expect("starts"));
+        nodes.extend(cluster::<Toy>(1, &blocker, &apart()).expect("starts"));
     }
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked: Vec<_> = nodes.iter().map(|node| call(node, "block")).collect();
     let are_called = || nodes.iter().all(|node| node.counts().calls > 0);
     until("both are called", are_called).await;
     let (run, has_run) = mpsc::channel();
     tokio::spawn(async move { run.send(()) });
-    let has_run = has_run.recv_timeout(LONG);
+    let has_run = has_run.recv_timeout(TEST_TIMEOUT);
     drop(closed);
     assert_eq!(has_run, Ok(()));
     for blocked in blocked {
@@ -46,13 +46,13 @@ async fn services_that_block_leave_a_thread_to_other_tasks() {
 }
 
 /// Responds to a call, and then stays busy until the caller has the response.
-struct Slow {
+struct BlockingService {
     channel: Arc<ServiceChannel<Toy>>,
     received: mpsc::Receiver<()>,
     outcome: mpsc::Sender<Result<(), mpsc::RecvTimeoutError>>,
 }
 
-impl Service<Toy> for Slow {
+impl Service<Toy> for BlockingService {
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<Toy>) {
         // The next command has been committed meanwhile.
         self.channel.tell(now, 0, &mut vec![call.id], usize::MAX);
@@ -60,7 +60,7 @@ impl Service<Toy> for Slow {
     }
 
     fn event(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {
-        let received = self.received.recv_timeout(LONG);
+        let received = self.received.recv_timeout(TEST_TIMEOUT);
         self.outcome.send(received).expect("the test waits");
     }
 
@@ -79,11 +79,11 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
     );
     let channel = Arc::new(ServiceChannel::new(Arc::default(), wakeups));
     let (receive, received) = mpsc::channel();
-    let (tell, outcome) = mpsc::channel();
-    let service: Box<dyn Service<Toy> + Send> = Box::new(Slow {
+    let (outcome_tx, outcome) = mpsc::channel();
+    let service: Box<dyn Service<Toy> + Send> = Box::new(BlockingService {
         channel: Arc::clone(&channel),
         received,
-        outcome: tell,
+        outcome: outcome_tx,
     });
     let (group, _) = watch::channel(None);
     let runner = ServiceRunner::new(
@@ -115,10 +115,16 @@ fn a_service_is_not_woken_for_deferrable_events_unless_its_node_stops_reading() 
         channel.tell(Time::ZERO, log_bytes, &mut vec![event], limit);
         channel.service.was_notified()
     };
-    let few = channel();
-    assert!(!wakes(&few, 10, CAN_WAIT));
-    assert!(wakes(&few, 20, CallId(1)));
-    assert!(wakes(&few, 30, CAN_WAIT), "more events than may wait");
-    let long = channel();
-    assert!(wakes(&long, 1 << 20, CAN_WAIT), "more bytes than may wait");
+    let small_backlog = channel();
+    assert!(!wakes(&small_backlog, 10, CAN_WAIT));
+    assert!(wakes(&small_backlog, 20, CallId(1)));
+    assert!(
+        wakes(&small_backlog, 30, CAN_WAIT),
+        "more events than may wait"
+    );
+    let large_backlog = channel();
+    assert!(
+        wakes(&large_backlog, 1 << 20, CAN_WAIT),
+        "more bytes than may wait"
+    );
 }

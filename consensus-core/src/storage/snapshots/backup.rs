@@ -58,10 +58,12 @@ impl Backup {
         file: &Path,
         section: Range<u64>,
     ) -> Result<Self, SnapshotError> {
-        let found = Self::verify_any(opened, file, section)?;
-        match found.manifest.id.is_self_contained() {
-            true => Ok(found),
-            false => Err(SnapshotError::NotSelfContained { file: found.file }),
+        let verified = Self::verify_any(opened, file, section)?;
+        match verified.manifest.id.is_self_contained() {
+            true => Ok(verified),
+            false => Err(SnapshotError::NotSelfContained {
+                file: verified.file,
+            }),
         }
     }
 
@@ -93,9 +95,9 @@ impl Backup {
     pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
         let file = snapshot_dir.join(super::name(manifest, super::WHOLE));
         let opened = File::open(&file).map_err(io_error("open", &file))?;
-        let found = Self::verify_any(opened, &file, WHOLE_FILE)?;
-        if (found.manifest.id, found.manifest.index) == (manifest.id, manifest.index) {
-            return Ok(found);
+        let verified = Self::verify_any(opened, &file, WHOLE_FILE)?;
+        if (verified.manifest.id, verified.manifest.index) == (manifest.id, manifest.index) {
+            return Ok(verified);
         }
         Err(SnapshotError::Missing {
             dir: snapshot_dir.to_owned(),
@@ -115,9 +117,9 @@ impl Backup {
             let is_finished = file.extension()? == super::WHOLE;
             is_finished.then_some((index, file))
         };
-        let mut found: Vec<_> = entries.filter_map(snapshot).collect();
-        found.sort_unstable();
-        let mut newest_first = found.iter().rev();
+        let mut snapshots: Vec<_> = entries.filter_map(snapshot).collect();
+        snapshots.sort_unstable();
+        let mut newest_first = snapshots.iter().rev();
         newest_first.find_map(|(_, file)| Self::verify(file).ok())
     }
 
@@ -161,18 +163,22 @@ impl Backup {
         let opened = File::open(&self.file).map_err(io_error("open", &self.file))?;
         let (mut scanner, _) = scan(opened, &self.file, self.section.clone())?;
         let verified = (self.manifest.id, self.manifest.index);
-        let (mut left, mut has_ended) = (self.chunks, false);
+        let (mut remaining_chunks, mut has_ended) = (self.chunks, false);
         Ok(core::iter::from_fn(move || {
             if has_ended {
                 return None;
             }
             let next = scanner.next();
-            has_ended = left == 0 || next.is_err();
-            left = left.saturating_sub(1);
+            has_ended = remaining_chunks == 0 || next.is_err();
+            remaining_chunks = remaining_chunks.saturating_sub(1);
             match next {
                 Ok(Piece::Chunk(chunk)) if !has_ended => Some(Ok(chunk)),
                 // Only the trailer identifies the snapshot.
-                Ok(Piece::End(found)) if has_ended && (found.id, found.index) == verified => None,
+                Ok(Piece::End(manifest))
+                    if has_ended && (manifest.id, manifest.index) == verified =>
+                {
+                    None
+                }
                 Ok(_) => {
                     has_ended = true;
                     Some(Err(scanner.changed()))

@@ -70,7 +70,7 @@ fn next_store_number() -> u64 {
 
 /// The extensions of incomplete files.
 const WRITING: &str = "writing";
-const ARRIVING: &str = "arriving";
+const INCOMING_EXTENSION: &str = "arriving";
 /// The extension of a complete file.
 const WHOLE: &str = "snapshot";
 
@@ -84,7 +84,7 @@ pub struct SnapshotStore {
     cluster: ClusterId,
     /// Makes the names of this store's temporary files unique within the process.
     number: u64,
-    kept: Mutex<SortedMap<SnapshotId, Kept>>,
+    snapshots: Mutex<SortedMap<SnapshotId, StoredSnapshot>>,
     undeleted: Undeleted,
     /// Shared with every [`Retained`].
     retainers: Arc<()>,
@@ -98,12 +98,12 @@ pub struct Retained {
 }
 
 #[derive(Clone)]
-struct Kept {
+struct StoredSnapshot {
     path: PathBuf,
     /// The last index that the snapshot covers. Taken from the file name, because a corrupt file
     /// cannot supply it.
     index: Index,
-    found: Result<Manifest, SnapshotError>,
+    manifest: Result<Manifest, SnapshotError>,
     /// False while only the header and the trailer have been read.
     is_verified: bool,
     /// The file was found on opening, and has not been stored or received again since.
@@ -114,10 +114,10 @@ struct Kept {
     readers: Arc<()>,
 }
 
-impl Kept {
+impl StoredSnapshot {
     /// Whether the file is corrupt or unreadable.
     fn is_damaged(&self) -> bool {
-        self.found.as_ref().is_err_and(is_damage)
+        self.manifest.as_ref().is_err_and(is_damage)
     }
 }
 
@@ -162,24 +162,24 @@ impl SnapshotStore {
             dir: dir.to_owned(),
             cluster,
             number: next_store_number(),
-            kept: Mutex::default(),
+            snapshots: Mutex::default(),
             undeleted: Undeleted::default(),
             retainers: Arc::default(),
         };
         for name in store.files().list(dir).map_err(io_error("list", dir))? {
             let path = dir.join(&name);
             match name.rsplit_once('.') {
-                Some((_, WRITING | ARRIVING)) => store.abandon(&path),
+                Some((_, WRITING | INCOMING_EXTENSION)) => store.abandon(&path),
                 Some((stem, WHOLE)) => {
-                    if let Some(place) = place_of(stem) {
-                        store.discover(place, path);
+                    if let Some(position) = place_of(stem) {
+                        store.discover(position, path);
                     }
                 }
                 _ => {}
             }
         }
-        for kept in store.lock().values_mut() {
-            kept.is_inherited = true;
+        for stored in store.lock().values_mut() {
+            stored.is_inherited = true;
         }
         // Make both the directory's entries and the directory itself durable.
         store.files().sync_dir(dir).map_err(io_error("sync", dir))?;
@@ -192,29 +192,31 @@ impl SnapshotStore {
         Files(&*self.files)
     }
 
-    fn lock(&self) -> MutexGuard<'_, SortedMap<SnapshotId, Kept>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, SortedMap<SnapshotId, StoredSnapshot>> {
+        self.snapshots
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn enter(
         &self,
         (index, id): (Index, SnapshotId),
         path: PathBuf,
-        found: Result<Manifest, SnapshotError>,
+        verified: Result<Manifest, SnapshotError>,
         is_verified: bool,
     ) {
         let readers = Arc::default();
-        let size = found.as_ref().ok().map(|manifest| manifest.size);
-        let kept = Kept {
+        let size = verified.as_ref().ok().map(|manifest| manifest.size);
+        let stored = StoredSnapshot {
             path,
             index,
-            found,
+            manifest: verified,
             is_verified,
             is_inherited: false,
             size,
             readers,
         };
-        self.lock().insert(id, kept);
+        self.lock().insert(id, stored);
     }
 
     fn unfinished(&self, manifest: &Manifest, state: &str) -> PathBuf {
@@ -244,12 +246,14 @@ impl SnapshotStore {
         let large = large.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_MAX);
         let trailer = large.and_then(Scanner::trailer).filter(|m| m.id == id);
         let is_verified = trailer.is_none();
-        let found = trailer.map_or_else(|| self.verify(&path, id), Ok);
-        self.enter((index, id), path, found, is_verified);
+        let verified = trailer.map_or_else(|| self.verify(&path, id), Ok);
+        self.enter((index, id), path, verified, is_verified);
     }
 
     fn is_unverified(&self, id: SnapshotId) -> bool {
-        self.lock().get(&id).is_some_and(|kept| !kept.is_verified)
+        self.lock()
+            .get(&id)
+            .is_some_and(|stored| !stored.is_verified)
     }
 
     /// The manifest of a snapshot, if it is stored and intact. The log may refer to it from now on.
@@ -258,9 +262,9 @@ impl SnapshotStore {
             self.verify_again(id).ok()?;
         }
         let mut all = self.lock();
-        let kept = all.get_mut(&id)?;
-        kept.is_inherited = false;
-        kept.found.clone().ok()
+        let stored = all.get_mut(&id)?;
+        stored.is_inherited = false;
+        stored.manifest.clone().ok()
     }
 
     fn scan(&self, path: &Path) -> Result<Scanner, SnapshotError> {
@@ -271,10 +275,10 @@ impl SnapshotStore {
     /// The manifests of the intact snapshots, oldest first.
     #[must_use]
     pub fn manifests(&self) -> Vec<Manifest> {
-        let kept = self.lock();
-        let mut manifests: Vec<_> = kept
+        let snapshots = self.lock();
+        let mut manifests: Vec<_> = snapshots
             .values()
-            .filter_map(|kept| kept.found.clone().ok())
+            .filter_map(|stored| stored.manifest.clone().ok())
             .collect();
         manifests.sort_by_key(|manifest| manifest.index);
         manifests
@@ -299,9 +303,10 @@ impl SnapshotStore {
     /// The errors of the stored snapshots that failed verification.
     #[must_use]
     pub fn damage(&self) -> Vec<SnapshotError> {
-        let kept = self.lock();
-        kept.values()
-            .filter_map(|kept| kept.found.clone().err())
+        let snapshots = self.lock();
+        snapshots
+            .values()
+            .filter_map(|stored| stored.manifest.clone().err())
             .collect()
     }
 
@@ -311,17 +316,17 @@ impl SnapshotStore {
     /// # Errors
     /// Why the snapshot is unusable.
     pub fn verify_again(&self, id: SnapshotId) -> Result<(), SnapshotError> {
-        let (path, _, _reading) = self.whole(id)?;
+        let (path, _, _reading) = self.lookup(id)?;
         let Err(error) = self.verify(&path, id) else {
-            if let Some(kept) = self.lock().get_mut(&id) {
-                kept.is_verified = true;
+            if let Some(stored) = self.lock().get_mut(&id) {
+                stored.is_verified = true;
             }
             return Ok(());
         };
         if is_damage(&error)
-            && let Some(kept) = self.lock().get_mut(&id)
+            && let Some(stored) = self.lock().get_mut(&id)
         {
-            kept.found = Err(error.clone());
+            stored.manifest = Err(error.clone());
         }
         Err(error)
     }
@@ -345,8 +350,9 @@ impl SnapshotStore {
         self.keep_while(manifest, chunks, || true)
     }
 
-    /// Like [`keep`](Self::keep), but fails with [`SnapshotError::Stopped`] if `goes_on` returns
-    /// `false` after a chunk or at the end. Once it has returned `false`, it must keep doing so.
+    /// Like [`keep`](Self::keep), but fails with [`SnapshotError::Stopped`] if `should_continue`
+    /// returns `false` after a chunk or at the end. Once it has returned `false`, it must keep
+    /// doing so.
     ///
     /// # Errors
     /// The same as [`keep`](Self::keep).
@@ -354,27 +360,29 @@ impl SnapshotStore {
         &self,
         manifest: &Manifest,
         chunks: impl Iterator<Item = Bytes>,
-        goes_on: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<Manifest, SnapshotError> {
-        if let Some(kept) = self.intact(manifest.id) {
-            return Ok(kept);
+        if let Some(stored) = self.intact(manifest.id) {
+            return Ok(stored);
         }
-        let kept = self.lock();
+        let snapshots = self.lock();
         let kind = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
-        let same_kind = kept.iter().filter(|(id, _)| kind(id) == kind(&manifest.id));
-        let mut damaged = same_kind.filter(|(_, kept)| kept.is_damaged());
-        let damaged = damaged.find(|(_, kept)| kept.index == manifest.index);
-        let damaged = damaged.map(|(id, kept)| (*id, kept.clone()));
-        drop(kept);
+        let same_kind = snapshots
+            .iter()
+            .filter(|(id, _)| kind(id) == kind(&manifest.id));
+        let mut damaged = same_kind.filter(|(_, stored)| stored.is_damaged());
+        let damaged = damaged.find(|(_, stored)| stored.index == manifest.index);
+        let damaged = damaged.map(|(id, stored)| (*id, stored.clone()));
+        drop(snapshots);
         let manifest = &Manifest {
             id: damaged.as_ref().map_or(manifest.id, |(id, _)| *id),
             ..manifest.clone()
         };
         // The sizes that the corrupt file has or had, which the new file must avoid.
-        let taken = damaged.map_or_else(Vec::new, |(_, kept)| {
-            let file = self.files().open(&kept.path);
+        let damaged_lengths = damaged.map_or_else(Vec::new, |(_, stored)| {
+            let file = self.files().open(&stored.path);
             let length = file.and_then(|file| file.length()).ok();
-            kept.size.into_iter().chain(length).collect()
+            stored.size.into_iter().chain(length).collect()
         });
         let path = self.unfinished(manifest, WRITING);
         let file = self.create(&path)?;
@@ -385,10 +393,10 @@ impl SnapshotStore {
             is_whole: false,
         };
         let direct = self.files().open_direct(&path);
-        let written = Writer::new((&*file, direct), &path, taken)
-            .write(self.cluster, manifest, chunks, &goes_on)
+        let written = Writer::new((&*file, direct), &path, damaged_lengths)
+            .write(self.cluster, manifest, chunks, &should_continue)
             .and_then(|size| {
-                if !goes_on() {
+                if !should_continue() {
                     return Err(SnapshotError::Stopped { file: path.clone() });
                 }
                 let manifest = Manifest {
@@ -411,8 +419,8 @@ impl SnapshotStore {
         self.files()
             .sync_dir(&self.dir)
             .map_err(io_error("sync", &self.dir))?;
-        let place = (manifest.index, manifest.id);
-        self.enter(place, path, Ok(manifest.clone()), true);
+        let position = (manifest.index, manifest.id);
+        self.enter(position, path, Ok(manifest.clone()), true);
         Ok(())
     }
 
@@ -425,7 +433,7 @@ impl SnapshotStore {
         if self.intact(manifest.id).is_some() {
             return Ok(None);
         }
-        let path = self.unfinished(manifest, ARRIVING);
+        let path = self.unfinished(manifest, INCOMING_EXTENSION);
         let file = self.create(&path)?;
         Ok(Some(Incoming::new(manifest.clone(), file, path)))
     }
@@ -446,11 +454,11 @@ impl SnapshotStore {
             .sync()
             .map_err(io_error("sync", &path))
             .and_then(|()| self.verify(&path, manifest.id))
-            .and_then(|found| {
-                if (found.index, found.epoch, found.size)
+            .and_then(|verified| {
+                if (verified.index, verified.epoch, verified.size)
                     == (manifest.index, manifest.epoch, manifest.size)
                 {
-                    self.publish(&path, &found)
+                    self.publish(&path, &verified)
                 } else {
                     Err(SnapshotError::Damaged {
                         file: path.clone(),
@@ -470,13 +478,13 @@ impl SnapshotStore {
         self.abandon(&incoming.path);
     }
 
-    fn whole(&self, id: SnapshotId) -> Result<(PathBuf, Manifest, Arc<()>), SnapshotError> {
-        let kept = self.lock().get(&id).cloned();
-        let kept = kept.ok_or_else(|| SnapshotError::Missing {
+    fn lookup(&self, id: SnapshotId) -> Result<(PathBuf, Manifest, Arc<()>), SnapshotError> {
+        let stored = self.lock().get(&id).cloned();
+        let stored = stored.ok_or_else(|| SnapshotError::Missing {
             dir: self.dir.clone(),
             id,
         })?;
-        Ok((kept.path, kept.found?, kept.readers))
+        Ok((stored.path, stored.manifest?, stored.readers))
     }
 
     /// Reads the chunks of a snapshot, exactly as they were stored.
@@ -491,7 +499,7 @@ impl SnapshotStore {
         &self,
         id: SnapshotId,
     ) -> Result<impl Iterator<Item = Bytes> + Send + use<>, SnapshotError> {
-        let (path, _, reading) = self.whole(id)?;
+        let (path, _, reading) = self.lookup(id)?;
         let mut scanner = self.scan(&path)?;
         let unverified = self.is_unverified(id).then(|| self.scan(&path));
         let (mut unverified, mut is_first) = (unverified.transpose()?, true);
@@ -499,7 +507,7 @@ impl SnapshotStore {
             let _ = &reading;
             // A service whose state is on disk usually reads only the first chunk.
             if !core::mem::take(&mut is_first)
-                && let Some(Err(error)) = unverified.take().map(|whole| whole.verify(id))
+                && let Some(Err(error)) = unverified.take().map(|snapshot| snapshot.verify(id))
             {
                 resume_unwind(Box::new(error.to_string()));
             }
@@ -517,7 +525,7 @@ impl SnapshotStore {
     /// # Errors
     /// If the snapshot is corrupt or missing.
     pub fn outgoing(&self, id: SnapshotId) -> Result<Outgoing, SnapshotError> {
-        let (path, manifest, reading) = self.whole(id)?;
+        let (path, manifest, reading) = self.lookup(id)?;
         let file = self.files().open(&path).map_err(io_error("open", &path))?;
         Ok(Outgoing::new(manifest.size, file, path, reading))
     }
@@ -529,31 +537,31 @@ impl SnapshotStore {
     /// If a deletion fails. The other files are still deleted, and the failed one is retried before
     /// the next snapshot is written.
     pub fn retire_before(&self, id: SnapshotId) -> Result<usize, SnapshotError> {
-        let gone: Vec<PathBuf> = {
-            let mut kept = self.lock();
-            let full = kept.iter().filter(|(id, _)| !id.is_checkpoint());
-            let retained = full.map(|(id, kept)| (kept.index, *id)).max();
+        let obsolete: Vec<PathBuf> = {
+            let mut snapshots = self.lock();
+            let full = snapshots.iter().filter(|(id, _)| !id.is_checkpoint());
+            let retained = full.map(|(id, stored)| (stored.index, *id)).max();
             let retained = retained.filter(|_| Arc::strong_count(&self.retainers) > 1);
-            let Some(Ok(newest)) = kept.get(&id).map(|kept| kept.found.clone()) else {
+            let Some(Ok(newest)) = snapshots.get(&id).map(|stored| stored.manifest.clone()) else {
                 return Ok(0);
             };
-            let goes = |kept: &Kept| {
-                let is_ours = kept.found.is_ok() || kept.is_damaged();
-                is_ours && kept.index < newest.index && Arc::strong_count(&kept.readers) == 1
+            let is_obsolete = |stored: &StoredSnapshot| {
+                let is_ours = stored.manifest.is_ok() || stored.is_damaged();
+                is_ours && stored.index < newest.index && Arc::strong_count(&stored.readers) == 1
             };
-            let (gone, stays) = core::mem::take(&mut *kept)
+            let (obsolete, remaining) = core::mem::take(&mut *snapshots)
                 .into_iter()
-                .partition::<SortedMap<_, _>, _>(|(id, kept)| {
-                    goes(kept) && retained != Some((kept.index, *id))
+                .partition::<SortedMap<_, _>, _>(|(id, stored)| {
+                    is_obsolete(stored) && retained != Some((stored.index, *id))
                 });
-            *kept = stays;
-            gone.into_values().map(|kept| kept.path).collect()
+            *snapshots = remaining;
+            obsolete.into_values().map(|stored| stored.path).collect()
         };
-        let deleted = gone
+        let deleted = obsolete
             .iter()
             .map(|path| self.undeleted.delete(self.files(), path));
         let errors = deleted.filter_map(Result::err).collect::<Vec<_>>();
-        errors.into_iter().next().map_or(Ok(gone.len()), Err)
+        errors.into_iter().next().map_or(Ok(obsolete.len()), Err)
     }
 
     /// Deletes the snapshots that an earlier process completed but never recorded in the log. They
@@ -568,15 +576,15 @@ impl SnapshotStore {
         let mut all = self.lock();
         let after = match current.map(|id| all.get(&id)) {
             None => Index::ZERO,
-            Some(Some(kept)) if kept.found.is_ok() => kept.index,
+            Some(Some(stored)) if stored.manifest.is_ok() => stored.index,
             // An orphan may be the only intact copy of the state.
             Some(_) => return Ok(()),
         };
         let mut result = Ok(());
-        all.retain(|_, kept| {
-            let is_unused = kept.is_inherited && Arc::strong_count(&kept.readers) == 1;
-            let is_orphan = is_unused && kept.index > after && kept.found.is_ok();
-            if is_orphan && let Err(error) = self.undeleted.delete(self.files(), &kept.path) {
+        all.retain(|_, stored| {
+            let is_unused = stored.is_inherited && Arc::strong_count(&stored.readers) == 1;
+            let is_orphan = is_unused && stored.index > after && stored.manifest.is_ok();
+            if is_orphan && let Err(error) = self.undeleted.delete(self.files(), &stored.path) {
                 result = Err(error);
             }
             !is_orphan

@@ -42,12 +42,12 @@ impl Outgoing {
         self.size
     }
 
-    /// Reads up to `most` bytes at `offset`. The result is empty at the end of the file.
+    /// Reads up to `bytes_max` bytes at `offset`. The result is empty at the end of the file.
     ///
     /// # Errors
     /// On an I/O error.
-    pub fn read(&self, offset: u64, most: usize) -> Result<Vec<u8>, SnapshotError> {
-        let mut bytes = vec![0; most.min((self.size.saturating_sub(offset)) as usize)];
+    pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, SnapshotError> {
+        let mut bytes = vec![0; bytes_max.min((self.size.saturating_sub(offset)) as usize)];
         let mut count = 0;
         while count < bytes.len() {
             match self
@@ -55,7 +55,7 @@ impl Outgoing {
                 .read_at(&mut bytes[count..], offset + count as u64)
             {
                 Ok(0) => break,
-                Ok(more) => count += more,
+                Ok(bytes_read) => count += bytes_read,
                 Err(error) => return Err(io_error("read", &self.path)(error)),
             }
         }

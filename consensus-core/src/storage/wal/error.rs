@@ -155,11 +155,11 @@ pub struct Damage {
 }
 
 impl Damage {
-    pub(super) fn new(file: PathBuf, offset: u64, what: &str) -> Self {
+    pub(super) fn new(file: PathBuf, offset: u64, description: &str) -> Self {
         Self {
             file,
             offset,
-            what: what.to_string(),
+            what: description.to_string(),
             lost: None,
         }
     }

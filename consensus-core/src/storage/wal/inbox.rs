@@ -98,7 +98,7 @@ pub(super) struct Inbox {
     backlog: AtomicUsize,
     syncs: AtomicU64,
     usage: Mutex<LogUsage>,
-    long: AtomicBool,
+    needs_reclaim: AtomicBool,
     forbids_downgrade: AtomicBool,
     reclaim: Mutex<BTreeMap<GroupId, Lsn>>,
     /// Recycled buffers of large batches that are already written.
@@ -214,8 +214,8 @@ impl Inbox {
     pub(super) async fn pause(&self, pause: Duration) {
         let until = self.now() + pause;
         self.wait_for(|inner| match until.saturating_duration_since(self.now()) {
-            left if left.is_zero() || inner.stopping => Ok(()),
-            left => Err(Some(left)),
+            remaining if remaining.is_zero() || inner.stopping => Ok(()),
+            remaining => Err(Some(remaining)),
         })
         .await;
     }
@@ -318,25 +318,26 @@ impl Inbox {
     pub(super) fn set_usage(&self, usage: LogUsage, reclaim: Option<BTreeMap<GroupId, Lsn>>) {
         *locked(&self.usage) = usage;
         if let Some(reclaim) = reclaim {
-            self.ask(|asked| *asked = reclaim);
+            self.update_reclaim(|requests| *requests = reclaim);
         }
     }
 
     /// Clears the request to reclaim, which `group` has fulfilled.
     pub(super) fn has_reclaimed(&self, group: GroupId) {
-        self.ask(|asked| {
-            asked.remove(&group);
+        self.update_reclaim(|requests| {
+            requests.remove(&group);
         });
     }
 
-    fn ask(&self, change: impl FnOnce(&mut BTreeMap<GroupId, Lsn>)) {
-        let mut asked = locked(&self.reclaim);
-        change(&mut asked);
-        self.long.store(!asked.is_empty(), Ordering::Release);
+    fn update_reclaim(&self, change: impl FnOnce(&mut BTreeMap<GroupId, Lsn>)) {
+        let mut requests = locked(&self.reclaim);
+        change(&mut requests);
+        self.needs_reclaim
+            .store(!requests.is_empty(), Ordering::Release);
     }
 
     pub(super) fn reclaim(&self, group: GroupId) -> Option<Lsn> {
-        if !self.long.load(Ordering::Acquire) {
+        if !self.needs_reclaim.load(Ordering::Acquire) {
             return None;
         }
         locked(&self.reclaim).get(&group).copied()

@@ -144,8 +144,8 @@ impl Reader {
                 Ok(header.length)
             });
             position += align(length.map_err(|flaw| match flaw {
-                Flaw::Bytes(what) | Flaw::Content(what) => {
-                    failure(format!("{what}, at byte {offset}"))
+                Flaw::Bytes(description) | Flaw::Content(description) => {
+                    failure(format!("{description}, at byte {offset}"))
                 }
                 Flaw::Version(version) => failure(format!("version {version} at byte {offset}")),
             })?);

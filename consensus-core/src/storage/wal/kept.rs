@@ -19,7 +19,7 @@ pub(super) enum Wanted {
 
 #[derive(Debug)]
 pub(super) struct Kept {
-    wanted: Wanted,
+    selection: Wanted,
     pub(super) by_group: BTreeMap<GroupId, Vec<Recovered>>,
     /// The accounting for each group of which only the newest records are wanted.
     shares: BTreeMap<GroupId, Share>,
@@ -34,9 +34,9 @@ struct Share {
 }
 
 impl Kept {
-    pub(super) const fn new(wanted: Wanted) -> Self {
+    pub(super) const fn new(selection: Wanted) -> Self {
         Self {
-            wanted,
+            selection,
             by_group: BTreeMap::new(),
             shares: BTreeMap::new(),
         }
@@ -50,23 +50,23 @@ impl Kept {
     }
 
     /// Adds the records of a frame, if they are wanted.
-    pub(super) fn take(&mut self, group: GroupId, first: Lsn, bytes: &[u8], ends: &[u32]) {
-        let most = match &self.wanted {
+    pub(super) fn take(&mut self, group: GroupId, first: Lsn, bytes: &[u8], end_offsets: &[u32]) {
+        let bytes_max = match &self.selection {
             Wanted::All => None,
-            Wanted::Newest(groups, most) if groups.contains(&group) => Some(*most),
+            Wanted::Newest(groups, bytes_max) if groups.contains(&group) => Some(*bytes_max),
             Wanted::Newest(..) => return,
-            Wanted::NewestOfAll(most) => Some(*most),
+            Wanted::NewestOfAll(bytes_max) => Some(*bytes_max),
         };
         let records = self.by_group.entry(group).or_default();
-        copy(group, first, bytes, ends, records);
-        let Some(most) = most else { return };
+        copy(group, first, bytes, end_offsets, records);
+        let Some(bytes_max) = bytes_max else { return };
         let share = self.shares.entry(group).or_default();
-        share.bytes += ends.last().map_or(0, |end| *end as usize);
+        share.bytes += end_offsets.last().map_or(0, |end| *end as usize);
         // Drop in bulk, at twice the limit. Dropping one at a time would shift all other records
         // each time.
-        if share.bytes / 2 > most {
+        if share.bytes / 2 > bytes_max {
             let too_old = records.iter().take_while(|record| {
-                let is_over = share.bytes > most;
+                let is_over = share.bytes > bytes_max;
                 if is_over {
                     share.bytes -= record.bytes.len();
                 }
@@ -85,13 +85,13 @@ pub(super) fn copy(
     group: GroupId,
     first: Lsn,
     bytes: &[u8],
-    ends: &[u32],
+    end_offsets: &[u32],
     out: &mut Vec<Recovered>,
 ) {
-    let length = ends.last().copied().unwrap_or(0) as usize;
+    let length = end_offsets.last().copied().unwrap_or(0) as usize;
     let bytes = Bytes::copy_from_slice(&bytes[..length]);
     let mut start = 0;
-    for (i, end) in ends.iter().enumerate() {
+    for (i, end) in end_offsets.iter().enumerate() {
         out.push(Recovered {
             group,
             lsn: Lsn(first.0 + i as u64),

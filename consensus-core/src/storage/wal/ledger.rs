@@ -54,7 +54,7 @@ pub(super) struct Ledger {
     segments: VecDeque<SegmentUsage>,
     last: BTreeMap<GroupId, Lsn>,
     released: BTreeMap<GroupId, Lsn>,
-    asked: Option<ReclaimRequest>,
+    reclaim_request: Option<ReclaimRequest>,
     /// The estimated number of segments that the last reclaim filled with rewritten records.
     alive: usize,
     /// The total size of the segments that have been deleted.
@@ -155,8 +155,8 @@ impl Ledger {
                 segment.needed -= 1;
             }
         }
-        self.asked
-            .is_some_and(|asked| oldest.is_none_or(|oldest| oldest > asked.last))
+        self.reclaim_request
+            .is_some_and(|request| oldest.is_none_or(|oldest| oldest > request.last))
     }
 
     /// The newest LSN of `group`.
@@ -190,12 +190,12 @@ impl Ledger {
 
     /// The per-group positions for the next segment's header.
     pub(super) fn standings(&self) -> Vec<Standing> {
-        let standing = |(group, last): (&GroupId, &Lsn)| Standing {
+        let position_of = |(group, last): (&GroupId, &Lsn)| Standing {
             group: *group,
             last: *last,
             released: self.released(*group),
         };
-        self.last.iter().map(standing).collect()
+        self.last.iter().map(position_of).collect()
     }
 
     /// The oldest segment, if none of its records is needed. The newest segment is never deletable.
@@ -217,33 +217,41 @@ impl Ledger {
     /// If the live data is larger than that, the groups are asked again only once the log has grown
     /// by as much as they rewrote. Otherwise they would rewrite the same records over and over.
     ///
-    /// `room` is the number of segments that the file system has space for, besides other programs'
-    /// data. If it cannot hold a second copy of the live data, the groups are asked earlier. Zero
-    /// means that the disk is full and any freed space helps.
-    pub(super) fn reclaim(&mut self, limit: usize, room: usize) -> Option<BTreeMap<GroupId, Lsn>> {
+    /// `segment_capacity` is the number of segments that the file system has space for, besides
+    /// other programs' data. If it cannot hold a second copy of the live data, the groups are asked
+    /// earlier. Zero means that the disk is full and any freed space helps.
+    pub(super) fn reclaim(
+        &mut self,
+        limit: usize,
+        segment_capacity: usize,
+    ) -> Option<BTreeMap<GroupId, Lsn>> {
         let (limit, spared) = (limit.max(1), limit.max(2) / 2);
         let segments = self.segments.iter();
-        let unneeded = segments.take_while(|held| held.needed == 0).count();
+        let unneeded = segments.take_while(|segment| segment.needed == 0).count();
         let needed = self.segments.len() - unneeded;
-        let oldest = self.segments.get(unneeded).map(|held| held.number);
-        let is_done = |asked: &mut ReclaimRequest| oldest.is_none_or(|oldest| oldest > asked.last);
-        if let Some(asked) = self.asked.take_if(is_done) {
+        let oldest = self.segments.get(unneeded).map(|segment| segment.number);
+        let is_done =
+            |request: &mut ReclaimRequest| oldest.is_none_or(|oldest| oldest > request.last);
+        if let Some(request) = self.reclaim_request.take_if(is_done) {
             // Estimate the live data: it was rewritten into the segments created since the request,
             // mixed with new records. A replicated log rewrites nothing, because a snapshot
             // replaces its records.
-            let newest = self.segments.back().map_or(0, |held| held.number);
-            let begun = usize::try_from(newest - asked.newest).unwrap_or(usize::MAX);
-            self.alive = needed.saturating_sub(spared).min(asked.needed).min(begun);
+            let newest = self.segments.back().map_or(0, |segment| segment.number);
+            let segments_since = usize::try_from(newest - request.newest).unwrap_or(usize::MAX);
+            self.alive = needed
+                .saturating_sub(spared)
+                .min(request.needed)
+                .min(segments_since);
         }
-        let fits = (room / 5 * 4).saturating_sub(self.alive);
-        let most = limit.max(fits.min(spared + 2 * self.alive));
-        if self.asked.is_some() || needed <= most {
+        let fits = (segment_capacity / 5 * 4).saturating_sub(self.alive);
+        let max_segments = limit.max(fits.min(spared + 2 * self.alive));
+        if self.reclaim_request.is_some() || needed <= max_segments {
             return None;
         }
         let from_end = |count: usize| self.segments[self.segments.len() - count].number;
-        // `last` is the newest segment that must go. Records in `kept` and later segments need not
-        // be rewritten.
-        let (last, kept) = (from_end(limit + 1), from_end(spared));
+        // `last` is the newest segment that must go. Records in `last_spared` and later segments
+        // need not be rewritten.
+        let (last, last_spared) = (from_end(limit + 1), from_end(spared));
         let mut reclaim = BTreeMap::new();
         let old = self.segments.iter();
         for segment in old.take_while(|segment| segment.number <= last) {
@@ -251,10 +259,10 @@ impl Ledger {
             for (group, _) in groups.filter(|(_, records)| records.are_needed) {
                 reclaim
                     .entry(*group)
-                    .or_insert_with(|| self.first_from(*group, kept));
+                    .or_insert_with(|| self.first_from(*group, last_spared));
             }
         }
-        self.asked = Some(ReclaimRequest {
+        self.reclaim_request = Some(ReclaimRequest {
             last,
             needed: needed.saturating_sub(spared),
             newest: from_end(1),
@@ -265,7 +273,10 @@ impl Ledger {
     /// The first LSN of `group` in segment `number` or later, or its next LSN if it has no record
     /// there.
     fn first_from(&self, group: GroupId, number: u64) -> Lsn {
-        let mut newer = self.segments.iter().filter(|held| held.number >= number);
+        let mut newer = self
+            .segments
+            .iter()
+            .filter(|segment| segment.number >= number);
         newer
             .find_map(|segment| segment.groups.get(&group).map(|records| records.first))
             .unwrap_or_else(|| self.last(group).next())
@@ -282,7 +293,7 @@ mod tests {
     /// Live data exists twice while it is being rewritten, and both copies must fit.
     #[test]
     fn log_is_rewritten_earlier_when_less_space_is_free() {
-        let asks_at = |room| {
+        let asks_at = |segment_capacity| {
             let (mut ledger, mut last) = (Ledger::default(), 0);
             let mut write = |ledger: &mut Ledger, count| {
                 for _ in 0..count {
@@ -293,13 +304,13 @@ mod tests {
             };
             write(&mut ledger, 42);
             // Forty segments are rewritten.
-            let before = ledger.reclaim(4, room).expect("it is long")[&GROUP];
+            let before = ledger.reclaim(4, segment_capacity).expect("it is long")[&GROUP];
             write(&mut ledger, 40);
             ledger.release(GROUP, before);
             while ledger.deletable().is_some() {
                 ledger.deleted();
             }
-            while ledger.reclaim(4, room).is_none() {
+            while ledger.reclaim(4, segment_capacity).is_none() {
                 write(&mut ledger, 1);
             }
             ledger.count()
@@ -310,7 +321,7 @@ mod tests {
     /// Compares the counters with a scan of every group in every segment.
     #[test]
     fn counts_match_a_full_search() {
-        let (mut ledger, mut asked, mut times) = (Ledger::default(), BTreeMap::new(), 0);
+        let (mut ledger, mut requests, mut times) = (Ledger::default(), BTreeMap::new(), 0);
         let mut random = 1_u64;
         let mut draw = |below: u64| {
             random = random
@@ -318,35 +329,38 @@ mod tests {
                 .wrapping_add(1);
             (random >> 33) % below
         };
-        for turn in 0..10_000 {
-            if turn % 7 == 0 {
-                ledger.open(turn / 7, 1);
+        for step in 0..10_000 {
+            if step % 7 == 0 {
+                ledger.open(step / 7, 1);
             }
             let group = GroupId(draw(9) as u32);
             let last = ledger.last(group);
             if draw(3) > 0 {
                 ledger.append(group, last.next(), Lsn(last.0 + 1 + draw(3)));
             } else if ledger.release(group, Lsn(last.0 + 1 - draw(4).min(last.0))) {
-                asked.remove(&group);
+                requests.remove(&group);
             }
             while ledger.deletable().is_some() {
                 ledger.deleted();
             }
             if let Some(groups) = ledger.reclaim(4, usize::MAX) {
-                (asked, times) = (groups, times + 1);
+                (requests, times) = (groups, times + 1);
             }
-            let until = ledger.asked.map(|asked| asked.last);
-            let mut owing = BTreeSet::new();
+            let until = ledger.reclaim_request.map(|request| request.last);
+            let mut pinning_groups = BTreeSet::new();
             for segment in &ledger.segments {
                 let groups = segment.groups.iter();
-                let needed = groups.filter(|(group, held)| held.last >= ledger.released(**group));
+                let needed = groups.filter(|(group, usage)| usage.last >= ledger.released(**group));
                 let needed: Vec<_> = needed.map(|(group, _)| *group).collect();
                 assert_eq!(segment.needed, needed.len());
                 if Some(segment.number) <= until {
-                    owing.extend(needed);
+                    pinning_groups.extend(needed);
                 }
             }
-            assert!(asked.keys().eq(&owing), "{asked:?}, not {owing:?}");
+            assert!(
+                requests.keys().eq(&pinning_groups),
+                "{requests:?}, not {pinning_groups:?}"
+            );
         }
         assert!(times > 10, "asked {times} times");
     }

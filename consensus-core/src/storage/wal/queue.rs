@@ -17,17 +17,17 @@ const SHARE: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// The commands for the next sync, as far as the segment has space. Invariant: they precede all
-    /// commands of the same group in `later`.
+    /// commands of the same group in `deferred`.
     next: VecDeque<Command>,
     /// The commands that wait for their group's turn. No queue in the map is empty.
-    later: BTreeMap<GroupId, VecDeque<Command>>,
-    /// The groups in `later`, in round-robin order.
-    turns: VecDeque<GroupId>,
+    deferred: BTreeMap<GroupId, VecDeque<Command>>,
+    /// The groups in `deferred`, in round-robin order.
+    round_robin: VecDeque<GroupId>,
 }
 
 impl Queue {
     pub(super) fn is_empty(&self) -> bool {
-        self.next.is_empty() && self.turns.is_empty()
+        self.next.is_empty() && self.round_robin.is_empty()
     }
 
     pub(super) fn clear(&mut self) {
@@ -35,7 +35,7 @@ impl Queue {
     }
 
     pub(super) fn extend(&mut self, commands: impl Iterator<Item = Command>) {
-        if self.turns.is_empty() {
+        if self.round_robin.is_empty() {
             self.next.extend(commands);
         } else {
             commands.for_each(|command| self.postpone(command));
@@ -44,9 +44,9 @@ impl Queue {
 
     fn postpone(&mut self, command: Command) {
         let group = command.group();
-        let queue = self.later.entry(group).or_default();
+        let queue = self.deferred.entry(group).or_default();
         if queue.is_empty() {
-            self.turns.push_back(group);
+            self.round_robin.push_back(group);
         }
         queue.push_back(command);
     }
@@ -54,46 +54,50 @@ impl Queue {
     /// Selects the commands for the next sync. `is_crowded`: several groups are writing and the
     /// backlog is large.
     pub(super) fn choose(&mut self, is_crowded: bool) {
-        if is_crowded && self.turns.is_empty() {
+        if is_crowded && self.round_robin.is_empty() {
             for command in core::mem::take(&mut self.next) {
                 self.postpone(command);
             }
         }
         // Commands that were selected earlier but did not fit into their segment go first.
-        if self.next.is_empty() && !self.turns.is_empty() {
+        if self.next.is_empty() && !self.round_robin.is_empty() {
             self.take_turns();
         }
     }
 
     fn take_turns(&mut self) {
-        let Self { next, later, turns } = self;
+        let Self {
+            next,
+            deferred,
+            round_robin,
+        } = self;
         let mut bytes = 0;
-        turns.retain(|group| {
-            let Some(queue) = later.get_mut(group) else {
+        round_robin.retain(|group| {
+            let Some(queue) = deferred.get_mut(group) else {
                 return false;
             };
-            let mut left = SHARE;
-            while let Some(command) = queue.pop_front_if(|command| command.bytes() <= left) {
-                left -= command.bytes();
+            let mut budget = SHARE;
+            while let Some(command) = queue.pop_front_if(|command| command.bytes() <= budget) {
+                budget -= command.bytes();
                 next.push_back(command);
             }
-            bytes += SHARE - left;
+            bytes += SHARE - budget;
             let is_left = !queue.is_empty();
             if !is_left {
-                later.remove(group);
+                deferred.remove(group);
             }
             is_left
         });
         // Add at least one more command even if the sync is full, or a large command could starve.
-        while let Some(group) = turns.pop_front() {
-            if let Some(queue) = later.get_mut(&group) {
+        while let Some(group) = round_robin.pop_front() {
+            if let Some(queue) = deferred.get_mut(&group) {
                 if let Some(command) = queue.pop_front() {
                     bytes += command.bytes();
                     next.push_back(command);
                 }
                 match queue.is_empty() {
-                    true => drop(later.remove(&group)),
-                    false => turns.push_back(group),
+                    true => drop(deferred.remove(&group)),
+                    false => round_robin.push_back(group),
                 }
             }
             if bytes >= SYNC_BYTES {
@@ -139,9 +143,9 @@ mod tests {
 
     #[test]
     fn bulk_writes_of_some_groups_delay_no_record_of_another() {
-        const LONG: usize = 1 << 20;
+        const LARGE_BYTES: usize = 1 << 20;
         let mut queue = Queue::default();
-        let bulk = (1..=5).flat_map(|lsn| [1, 2, 3].map(|group| record(group, lsn, LONG)));
+        let bulk = (1..=5).flat_map(|lsn| [1, 2, 3].map(|group| record(group, lsn, LARGE_BYTES)));
         queue.extend(bulk.chain([record(4, 1, 100)]));
         let mut written = BTreeMap::<u32, Vec<u64>>::new();
         for number in 0.. {
@@ -154,7 +158,7 @@ mod tests {
                 queue.extend([record(4, number + 2, 100)].into_iter());
             }
             let (records, bytes) = sync(&mut queue);
-            assert!(bytes <= SYNC_BYTES + LONG, "{bytes} bytes");
+            assert!(bytes <= SYNC_BYTES + LARGE_BYTES, "{bytes} bytes");
             if is_busy {
                 assert!(records.iter().any(|(group, _)| *group == 4), "{records:?}");
             }
@@ -171,14 +175,14 @@ mod tests {
     fn short_records_do_not_starve_a_long_one() {
         let mut queue = Queue::default();
         queue.extend([record(1, 1, SHARE + 1), record(2, 1, SHARE + 1)].into_iter());
-        let mut long = Vec::new();
+        let mut large_groups = Vec::new();
         for lsn in 1..=2 {
             queue.extend((3..=70).map(|group| record(group, lsn, SHARE)));
             let (records, bytes) = sync(&mut queue);
             assert!(bytes > SYNC_BYTES);
-            long.extend(records.into_iter().filter(|(group, _)| *group < 3));
+            large_groups.extend(records.into_iter().filter(|(group, _)| *group < 3));
         }
-        assert_eq!(long, [(1, 1), (2, 1)]);
+        assert_eq!(large_groups, [(1, 1), (2, 1)]);
     }
 
     #[test]

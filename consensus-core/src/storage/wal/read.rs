@@ -29,7 +29,7 @@ struct Read {
 }
 
 /// The records of each group, or else a group whose expected last record is missing, with that LSN.
-type Found = Result<BTreeMap<GroupId, Read>, (GroupId, Lsn)>;
+type ReadResult = Result<BTreeMap<GroupId, Read>, (GroupId, Lsn)>;
 
 /// Reads the unreleased records of `group`, up to `last`, from a log that this process has open.
 /// This lets a replica restart while other groups keep writing. All records up to `last` must be
@@ -43,26 +43,26 @@ pub fn read_group(
     group: GroupId,
     last: Lsn,
 ) -> Result<Vec<Recovered>, OpenError> {
-    let lasts = BTreeMap::from([(group, last)]);
-    let read = read_written(files, dir, &lasts, usize::MAX)?;
+    let last_lsns = BTreeMap::from([(group, last)]);
+    let read = read_written(files, dir, &last_lsns, usize::MAX)?;
     Ok(records(read))
 }
 
-/// Like [`read_group`], but for several groups in one pass. `lasts` has the last LSN of each. A
-/// group whose records exceed `most` bytes maps to `None`.
+/// Like [`read_group`], but for several groups in one pass. `last_lsns` has the last LSN of each. A
+/// group whose records exceed `bytes_max` bytes maps to `None`.
 ///
 /// # Errors
 /// The same as [`read_group`].
 pub fn read_short_groups(
     files: &dyn FileSystem,
     dir: &Path,
-    lasts: &BTreeMap<GroupId, Lsn>,
-    most: usize,
+    last_lsns: &BTreeMap<GroupId, Lsn>,
+    bytes_max: usize,
 ) -> Result<BTreeMap<GroupId, Option<Vec<Recovered>>>, OpenError> {
-    let read = read_written(files, dir, lasts, most)?;
+    let read = read_written(files, dir, last_lsns, bytes_max)?;
     let short = |read: Read| {
         let bytes: usize = read.records.iter().map(|record| record.bytes.len()).sum();
-        (read.is_whole && bytes <= most).then_some(read.records)
+        (read.is_whole && bytes <= bytes_max).then_some(read.records)
     };
     let read = read.into_iter();
     Ok(read.map(|(group, read)| (group, short(read))).collect())
@@ -78,8 +78,8 @@ pub fn read_unwritten_group(
     group: GroupId,
     last: Lsn,
 ) -> Result<Vec<Recovered>, OpenError> {
-    let lasts = BTreeMap::from([(group, last)]);
-    match read(files, dir, &lasts, usize::MAX, false)? {
+    let last_lsns = BTreeMap::from([(group, last)]);
+    match read(files, dir, &last_lsns, usize::MAX, false)? {
         Ok(read) => Ok(records(read)),
         Err(_) => Err(OpenError::Full { dir: dir.into() }),
     }
@@ -110,10 +110,10 @@ pub fn read_damaged_groups(
     groups: BTreeSet<GroupId>,
 ) -> Result<BTreeMap<GroupId, Vec<Recovered>>, OpenError> {
     let system = Files(files);
-    let found = names(system, dir)?;
-    let stored = identity(system, dir, &found, None)?;
-    let wanted = Wanted::Newest(groups, usize::MAX);
-    let log = recover_damaged(system, dir, &found, stored, wanted)?;
+    let file_names = names(system, dir)?;
+    let stored = identity(system, dir, &file_names, None)?;
+    let selection = Wanted::Newest(groups, usize::MAX);
+    let log = recover_damaged(system, dir, &file_names, stored, selection)?;
     Ok(log.records.by_group)
 }
 
@@ -125,8 +125,8 @@ fn records(read: BTreeMap<GroupId, Read>) -> Vec<Recovered> {
 fn read_written(
     files: &dyn FileSystem,
     dir: &Path,
-    lasts: &BTreeMap<GroupId, Lsn>,
-    most: usize,
+    last_lsns: &BTreeMap<GroupId, Lsn>,
+    bytes_max: usize,
 ) -> Result<BTreeMap<GroupId, Read>, OpenError> {
     let missing = |lost| Damage {
         file: dir.into(),
@@ -134,44 +134,44 @@ fn read_written(
         what: "records that were acknowledged are not there".into(),
         lost: Some(lost),
     };
-    read(files, dir, lasts, most, true)?.map_err(|lost| missing(lost).into())
+    read(files, dir, last_lsns, bytes_max, true)?.map_err(|lost| missing(lost).into())
 }
 
-/// Reads the log, retrying on errors. If the last records `must` exist, also retries when one is
+/// Reads the log, retrying on errors. With `must_be_complete`, also retries when a last record is
 /// missing.
 fn read(
     files: &dyn FileSystem,
     dir: &Path,
-    lasts: &BTreeMap<GroupId, Lsn>,
-    most: usize,
-    must: bool,
-) -> Result<Found, OpenError> {
+    last_lsns: &BTreeMap<GroupId, Lsn>,
+    bytes_max: usize,
+    must_be_complete: bool,
+) -> Result<ReadResult, OpenError> {
     let system = Files(files);
-    let attempt = || -> Result<Found, OpenError> {
-        let found = names(system, dir)?;
+    let attempt = || -> Result<ReadResult, OpenError> {
+        let file_names = names(system, dir)?;
         // Read the identity file before listing the directory again, so that the listing includes
         // the segment that it names.
-        let stored = identity(system, dir, &found, None)?;
-        let found = names(system, dir)?;
-        let wanted = Wanted::Newest(lasts.keys().copied().collect(), most);
-        let mut log = recover_wanted(system, dir, &found, stored, wanted, &mut |_| {})?;
+        let stored = identity(system, dir, &file_names, None)?;
+        let file_names = names(system, dir)?;
+        let selection = Wanted::Newest(last_lsns.keys().copied().collect(), bytes_max);
+        let mut log = recover_wanted(system, dir, &file_names, stored, selection, &mut |_| {})?;
         let mut read = BTreeMap::new();
-        for (group, last) in lasts {
+        for (group, last) in last_lsns {
             if log.ledger.last(*group) < *last {
                 return Ok(Err((*group, *last)));
             }
             let released = log.ledger.released(*group).max(Lsn(1));
-            let found = Read {
+            let group_records = Read {
                 records: log.records.by_group.remove(group).unwrap_or_default(),
                 is_whole: log.records.dropped(*group) < released,
             };
-            read.insert(*group, found);
+            read.insert(*group, group_records);
         }
         Ok(Ok(read))
     };
     let mut read = attempt();
     for _ in 1..ATTEMPTS {
-        if matches!(&read, Ok(found) if found.is_ok() || !must) {
+        if matches!(&read, Ok(found) if found.is_ok() || !must_be_complete) {
             break;
         }
         thread::sleep(RETRY_DELAY);

@@ -77,8 +77,8 @@ pub(super) fn identity(
     let file = dir.join(IDENTITY);
     if !names.iter().any(|name| name == IDENTITY) {
         if names.iter().any(|name| segment_number(name).is_some()) {
-            let what = "the log has segments but no identity file";
-            return Err(Damage::new(file, 0, what).into());
+            let description = "the log has segments but no identity file";
+            return Err(Damage::new(file, 0, description).into());
         }
         return Err(OpenError::NotFormatted {
             dir: dir.to_owned(),
@@ -88,12 +88,12 @@ pub(super) fn identity(
         .read(&file, FILE_MAX)
         .map_err(io_error("read", &file))?;
     let stored = Stored::decode(&bytes).map_err(|flaw| match flaw {
-        Flaw::Version(found) => OpenError::Version {
+        Flaw::Version(version) => OpenError::Version {
             file: file.clone(),
-            found,
+            found: version,
             known: NO_DOWNGRADE,
         },
-        Flaw::Bytes(_) | Flaw::Content(_) => flawed(&file, 0, flaw),
+        Flaw::Bytes(_) | Flaw::Content(_) => flaw_to_error(&file, 0, flaw),
     })?;
     if let Some(expected) = expected {
         check_equal(&file, "cluster", &expected.cluster, &stored.cluster)?;
@@ -120,16 +120,16 @@ pub(super) fn recover(
     recover_wanted(files, dir, names, stored, Wanted::All, visit)
 }
 
-/// Like [`recover`], but keeps only the `wanted` records in memory.
+/// Like [`recover`], but keeps only the records in `selection` in memory.
 pub(super) fn recover_wanted(
     files: Files<'_>,
     dir: &Path,
     names: &[String],
     stored: Stored,
-    wanted: Wanted,
+    selection: Wanted,
     visit: &mut dyn FnMut(&Found),
 ) -> Result<Log, OpenError> {
-    let (mut validator, numbers) = Validator::new(files, dir, names, stored, wanted);
+    let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
     validator.segments(&numbers, visit)?;
     validator.finish()
 }
@@ -144,16 +144,16 @@ pub(super) fn recover_damaged(
     dir: &Path,
     names: &[String],
     stored: Stored,
-    wanted: Wanted,
+    selection: Wanted,
 ) -> Result<Log, OpenError> {
-    let (mut validator, numbers) = Validator::new(files, dir, names, stored, wanted);
+    let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
     match validator.segments(&numbers, &mut |_| {}) {
         Ok(()) | Err(OpenError::Damaged(_) | OpenError::Io { .. }) => validator.without_released(),
         Err(error) => Err(error),
     }
 }
 
-struct Loaded {
+struct LoadedSegment {
     header: SegmentHeader,
     seed: u32,
     bytes: Vec<u8>,
@@ -176,23 +176,23 @@ impl<'a> Validator<'a> {
         dir: &'a Path,
         names: &[String],
         stored: Stored,
-        wanted: Wanted,
+        selection: Wanted,
     ) -> (Self, Vec<u64>) {
         let mut leftovers = numbers(names);
         // A crash while released segments are being deleted may leave any subset of them. The log
         // is the consecutive range of segments that ends with the newest.
-        let run = leftovers
+        let consecutive = leftovers
             .iter()
             .rev()
             .zip(leftovers.iter().rev().skip(1))
             .take_while(|(newer, older)| **newer == **older + 1)
             .count()
             + 1;
-        let numbers = leftovers.split_off(leftovers.len().saturating_sub(run));
+        let numbers = leftovers.split_off(leftovers.len().saturating_sub(consecutive));
         let log = Log {
             stored,
             newest: None,
-            records: Kept::new(wanted),
+            records: Kept::new(selection),
             ledger: Ledger::default(),
             torn: None,
             leftovers,
@@ -213,7 +213,7 @@ impl<'a> Validator<'a> {
         visit: &mut dyn FnMut(&Found),
     ) -> Result<(), OpenError> {
         // Stay one segment behind, because a segment's end is recorded in its successor's header.
-        let mut pending: Option<Loaded> = None;
+        let mut pending: Option<LoadedSegment> = None;
         for number in numbers {
             let next = match self.load(*number) {
                 Ok(next) => next,
@@ -241,23 +241,23 @@ impl<'a> Validator<'a> {
         self.dir.join(segment_name(number))
     }
 
-    fn load(&self, number: u64) -> Result<Loaded, OpenError> {
+    fn load(&self, number: u64) -> Result<LoadedSegment, OpenError> {
         let file = self.path(number);
         let (bytes, written) = self
             .files
             .read_written(&file, FILE_MAX)
             .map_err(io_error("read", &file))?;
         let (header, seed) =
-            SegmentHeader::decode(&bytes).map_err(|flaw| flawed(&file, 0, flaw))?;
+            SegmentHeader::decode(&bytes).map_err(|flaw| flaw_to_error(&file, 0, flaw))?;
         let stored = &self.log.stored;
         check_equal(&file, "cluster", &stored.cluster, &header.cluster)?;
         check_equal(&file, "node", &stored.node, &header.node)?;
         check_equal::<DiskId>(&file, "disk", &stored.disk, &header.disk)?;
         if header.number != number {
-            let why = format!("it was written as segment {}", header.number);
-            return Err(OpenError::OlderCopy { file, why });
+            let reason = format!("it was written as segment {}", header.number);
+            return Err(OpenError::OlderCopy { file, why: reason });
         }
-        Ok(Loaded {
+        Ok(LoadedSegment {
             header,
             seed,
             bytes,
@@ -268,7 +268,7 @@ impl<'a> Validator<'a> {
     /// Validates one segment. `link` is the header of its successor, if it has one.
     fn segment(
         &mut self,
-        mut loaded: Loaded,
+        mut loaded: LoadedSegment,
         link: Option<&SegmentHeader>,
         visit: &mut dyn FnMut(&Found),
     ) -> Result<(), OpenError> {
@@ -279,44 +279,44 @@ impl<'a> Validator<'a> {
             let end = usize::try_from(link.previous_end).unwrap_or(usize::MAX);
             loaded.bytes.truncate(end);
         }
-        let found = Found {
+        let segment = Found {
             scan: scan(&loaded.bytes, loaded.written, &loaded.header, loaded.seed),
             header: loaded.header,
             length,
         };
-        visit(&found);
+        visit(&segment);
         if self.log.newest.is_none() {
-            self.begin(&found.header);
+            self.begin(&segment.header);
         }
-        self.log.ledger.open(found.header.number, length);
-        for standing in &found.header.standings {
-            self.log.ledger.release(standing.group, standing.released);
+        self.log.ledger.open(segment.header.number, length);
+        for position in &segment.header.standings {
+            self.log.ledger.release(position.group, position.released);
         }
-        self.collect(&file, &found.scan, (&loaded.bytes, loaded.seed))?;
+        self.collect(&file, &segment.scan, (&loaded.bytes, loaded.seed))?;
         match link {
-            Some(link) => self.link(&file, &found, link)?,
-            None => self.tail(&file, &found)?,
+            Some(link) => self.link(&file, &segment, link)?,
+            None => self.tail(&file, &segment)?,
         }
         self.log.newest = Some(Newest {
-            number: found.header.number,
-            end: found.scan.end,
-            last: found
+            number: segment.header.number,
+            end: segment.scan.end,
+            last: segment
                 .scan
                 .groups
                 .last()
-                .map_or(found.scan.end, |g| g.offset),
+                .map_or(segment.scan.end, |g| g.offset),
             length,
-            sequence: found.scan.sequence,
-            chain: found.scan.chain,
-            boot: found.header.boot,
+            sequence: segment.scan.sequence,
+            chain: segment.scan.chain,
+            boot: segment.header.boot,
         });
         Ok(())
     }
 
     fn begin(&mut self, header: &SegmentHeader) {
-        for standing in &header.standings {
-            self.oldest.push((standing.group, standing.last));
-            self.log.ledger.start(standing.group, standing.last);
+        for position in &header.standings {
+            self.oldest.push((position.group, position.last));
+            self.log.ledger.start(position.group, position.last);
         }
     }
 
@@ -327,10 +327,10 @@ impl<'a> Validator<'a> {
         scan: &Scan,
         (bytes, seed): (&[u8], u32),
     ) -> Result<(), OpenError> {
-        for found in &scan.groups {
-            let end = found.offset + found.length;
-            self.log.ledger.wrote(seed, found.offset..end);
-            for frame in &found.frames {
+        for written in &scan.groups {
+            let end = written.offset + written.length;
+            self.log.ledger.wrote(seed, written.offset..end);
+            for frame in &written.frames {
                 match frame {
                     Frame::Release { group, before } => {
                         self.log.ledger.release(*group, *before);
@@ -346,8 +346,10 @@ impl<'a> Validator<'a> {
                         };
                         let expected = self.log.ledger.last(*group).next();
                         if *first != expected {
-                            let what = format!("record {first} of group {group} follows a gap");
-                            let mut damage = Damage::new(file.to_owned(), found.offset, &what);
+                            let description =
+                                format!("record {first} of group {group} follows a gap");
+                            let mut damage =
+                                Damage::new(file.to_owned(), written.offset, &description);
                             damage.lost = Some((*group, expected));
                             return Err(damage.into());
                         }
@@ -363,50 +365,50 @@ impl<'a> Validator<'a> {
     }
 
     /// Checks that a segment ends exactly where its successor's header says.
-    fn link(&self, file: &Path, found: &Found, link: &SegmentHeader) -> Result<(), OpenError> {
-        let scan = &found.scan;
-        if found.header.boot > link.boot {
-            let why = format!("boot {} follows boot {}", link.boot, found.header.boot);
+    fn link(&self, file: &Path, segment: &Found, link: &SegmentHeader) -> Result<(), OpenError> {
+        let scan = &segment.scan;
+        if segment.header.boot > link.boot {
+            let reason = format!("boot {} follows boot {}", link.boot, segment.header.boot);
             let file = self.path(link.number);
-            return Err(OpenError::OlderCopy { file, why });
+            return Err(OpenError::OlderCopy { file, why: reason });
         }
-        let known = link.standings.iter().map(|s| (s.group, s.last));
+        let proven_lsns = link.standings.iter().map(|s| (s.group, s.last));
         // A segment is synced before its successor is created, so a defect here is never a torn
         // write.
         if let Some(stop) = &scan.stop {
-            let known = stop.known.iter().copied().chain(known);
-            return Err(self.damage(file, stop.offset, stop.flaw, known));
+            let proven_lsns = stop.known.iter().copied().chain(proven_lsns);
+            return Err(self.damage(file, stop.offset, stop.flaw, proven_lsns));
         }
         if scan.end != link.previous_end || scan.sequence != link.sequence {
-            let what = Flaw::Bytes(
+            let flaw = Flaw::Bytes(
                 "groups are missing that the next segment builds on (cut short, or an older copy)",
             );
-            return Err(self.damage(file, scan.end, what, known));
+            return Err(self.damage(file, scan.end, flaw, proven_lsns));
         }
         // The same length with a different checksum: the two segments come from copies of the log
         // that have diverged.
         if scan.chain != link.chain {
-            let why = "the next segment continues another one".to_string();
+            let reason = "the next segment continues another one".to_string();
             let file = file.to_owned();
-            return Err(OpenError::OlderCopy { file, why });
+            return Err(OpenError::OlderCopy { file, why: reason });
         }
         Ok(())
     }
 
     /// Checks the end of the newest segment, the only place where a torn write group is legal.
-    fn tail(&mut self, file: &Path, found: &Found) -> Result<(), OpenError> {
-        let named = self.log.stored.segment;
-        if found.header.number < named {
-            return Err(self.missing(named));
+    fn tail(&mut self, file: &Path, segment: &Found) -> Result<(), OpenError> {
+        let recorded_segment = self.log.stored.segment;
+        if segment.header.number < recorded_segment {
+            return Err(self.missing(recorded_segment));
         }
-        let scan = &found.scan;
+        let scan = &segment.scan;
         if let Some(stop) = &scan.stop {
             // A later write group, or the identity file, may prove that this one was synced. A
             // valid checksum over invalid content cannot come from a torn write either.
             let sealed = stop.sealed || scan.sequence < self.log.stored.sequence;
             if sealed || !matches!(stop.flaw, Flaw::Bytes(_)) {
-                let known = stop.known.iter().copied();
-                return Err(self.damage(file, stop.offset, stop.flaw, known));
+                let proven_lsns = stop.known.iter().copied();
+                return Err(self.damage(file, stop.offset, stop.flaw, proven_lsns));
             }
             self.log.torn = Some(TornTail {
                 file: file.to_owned(),
@@ -415,30 +417,30 @@ impl<'a> Validator<'a> {
             });
         }
         if scan.sequence < self.log.stored.sequence {
-            let what = Flaw::Bytes(
+            let flaw = Flaw::Bytes(
                 "groups are missing that the identity file records (cut short, or an older copy)",
             );
-            return Err(self.damage(file, scan.end, what, core::iter::empty()));
+            return Err(self.damage(file, scan.end, flaw, core::iter::empty()));
         }
-        self.check_staleness(file, found)
+        self.check_staleness(file, segment)
     }
 
     /// Checks that neither the newest segment nor the identity file is a stale copy.
-    fn check_staleness(&self, file: &Path, found: &Found) -> Result<(), OpenError> {
-        let (stored, header) = (&self.log.stored, &found.header);
+    fn check_staleness(&self, file: &Path, segment: &Found) -> Result<(), OpenError> {
+        let (stored, header) = (&self.log.stored, &segment.header);
         if header.number == stored.segment && header.boot != stored.boot {
-            let (file, what, than) = if header.boot > stored.boot {
+            let (file, file_boot, log_boot) = if header.boot > stored.boot {
                 (self.dir.join(IDENTITY), stored.boot, header.boot)
             } else {
                 (file.to_owned(), header.boot, stored.boot)
             };
-            let why = format!("it is of boot {what}, the log of boot {than}");
-            return Err(OpenError::OlderCopy { file, why });
+            let reason = format!("it is of boot {file_boot}, the log of boot {log_boot}");
+            return Err(OpenError::OlderCopy { file, why: reason });
         }
         // An interrupted start or segment switch can leave a segment that the identity file does
         // not name yet, but only an empty one.
         let written = self.log.ledger.newest_with_groups(stored.segment);
-        if header.number > stored.segment && (written || !found.scan.groups.is_empty()) {
+        if header.number > stored.segment && (written || !segment.scan.groups.is_empty()) {
             return Err(OpenError::OlderCopy {
                 file: self.dir.join(IDENTITY),
                 why: format!(
@@ -450,9 +452,9 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    fn missing(&self, named: u64) -> OpenError {
+    fn missing(&self, recorded_segment: u64) -> OpenError {
         OpenError::MissingSegment {
-            file: self.path(named),
+            file: self.path(recorded_segment),
             why: "the identity file names it",
         }
     }
@@ -462,13 +464,13 @@ impl<'a> Validator<'a> {
         file: &Path,
         offset: u64,
         flaw: Flaw,
-        known: impl Iterator<Item = (GroupId, Lsn)>,
+        proven_lsns: impl Iterator<Item = (GroupId, Lsn)>,
     ) -> OpenError {
-        let error = flawed(file, offset, flaw);
+        let error = flaw_to_error(file, offset, flaw);
         let OpenError::Damaged(mut damage) = error else {
             return error;
         };
-        damage.lost = known
+        damage.lost = proven_lsns
             .filter(|(group, lsn)| *lsn > self.log.ledger.last(*group))
             .map(|(group, _)| (group, self.log.ledger.last(group).next()))
             .min();
@@ -505,29 +507,29 @@ impl<'a> Validator<'a> {
 
 fn check_equal<T: PartialEq + ToString>(
     file: &Path,
-    what: &'static str,
+    field: &'static str,
     expected: &T,
-    found: &T,
+    actual: &T,
 ) -> Result<(), OpenError> {
-    if expected == found {
+    if expected == actual {
         return Ok(());
     }
     Err(OpenError::Foreign {
         file: file.to_owned(),
-        what,
+        what: field,
         expected: expected.to_string(),
-        found: found.to_string(),
+        found: actual.to_string(),
     })
 }
 
-fn flawed(file: &Path, offset: u64, flaw: Flaw) -> OpenError {
+fn flaw_to_error(file: &Path, offset: u64, flaw: Flaw) -> OpenError {
     match flaw {
-        Flaw::Bytes(what) | Flaw::Content(what) => {
-            Damage::new(file.to_owned(), offset, what).into()
+        Flaw::Bytes(description) | Flaw::Content(description) => {
+            Damage::new(file.to_owned(), offset, description).into()
         }
-        Flaw::Version(found) => OpenError::Version {
+        Flaw::Version(version) => OpenError::Version {
             file: file.to_owned(),
-            found,
+            found: version,
             known: VERSION,
         },
     }

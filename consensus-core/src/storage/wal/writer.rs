@@ -63,12 +63,12 @@ struct UnsyncedGroup {
 /// The writer's state that starts out empty.
 #[derive(Default)]
 pub(super) struct State {
-    taken: Vec<Command>,
+    batch: Vec<Command>,
     /// Commands taken from the inbox that are not in a write group yet.
     waiting: Queue,
     group: GroupBuffer,
     /// Moving average of the write group size, in bytes.
-    usual: u64,
+    average_bytes: u64,
     /// The LSN ranges in the current write group.
     written: Vec<(GroupId, Lsn, Lsn)>,
     released: Vec<(GroupId, Lsn)>,
@@ -93,7 +93,7 @@ pub(super) struct State {
 impl State {
     fn append(&mut self, append: Append, splices: Splices) {
         self.bytes += append.bytes.len() + splices.bytes();
-        note(&mut self.written, &append);
+        extend_ranges(&mut self.written, &append);
         self.group.append_spliced(append, splices);
     }
 
@@ -122,8 +122,11 @@ impl Writer {
             self.check_directory_if_due()?;
             // Mark the log even if no record is pending: a database may have prepared a transaction
             // before the first record arrives. On a full disk, the next iteration retries.
-            settled(self.identify())?;
-            let seal = self.state.unsealed.map(|at| at + self.options.seal_after);
+            succeeded(self.identify())?;
+            let seal = self
+                .state
+                .unsealed
+                .map(|written_at| written_at + self.options.seal_after);
             // Segments are left to delete after a crash, or after a release of several at a time.
             let deletable = self.ledger.deletable();
             let pause = match self.state.lacks_space {
@@ -139,9 +142,12 @@ impl Writer {
                 self.state.check_directory_at,
             ];
             let timer = timers.into_iter().flatten().min();
-            let lazily = self.options.lazy_within;
-            let wake = self.inbox.wait(&mut self.state.taken, lazily, timer).await;
-            self.state.waiting.extend(self.state.taken.drain(..));
+            let lazy_timeout = self.options.lazy_within;
+            let wake = self
+                .inbox
+                .wait(&mut self.state.batch, lazy_timeout, timer)
+                .await;
+            self.state.waiting.extend(self.state.batch.drain(..));
             match wake {
                 Wake::Work => self.work().await?,
                 Wake::Timer => self.timer(seal)?,
@@ -155,14 +161,14 @@ impl Writer {
     async fn work(&mut self) -> Result<(), DiskFailure> {
         while !self.state.waiting.is_empty() {
             self.gather();
-            let room = self.collect();
-            if !self.store(room).await? {
+            let length = self.collect();
+            if !self.store(length).await? {
                 return Ok(());
             }
             // Under constant load this loop never returns to the timers, so retry here.
             self.retry()?;
-            self.inbox.take(&mut self.state.taken);
-            self.state.waiting.extend(self.state.taken.drain(..));
+            self.inbox.take(&mut self.state.batch);
+            self.state.waiting.extend(self.state.batch.drain(..));
         }
         Ok(())
     }
@@ -178,13 +184,13 @@ impl Writer {
         let mut idle = 0;
         while idle < GATHER_YIELDS && self.inbox.now() - since < GATHER_MAX {
             thread::yield_now();
-            self.inbox.take(&mut self.state.taken);
-            idle = if self.state.taken.is_empty() {
+            self.inbox.take(&mut self.state.batch);
+            idle = if self.state.batch.is_empty() {
                 idle + 1
             } else {
                 0
             };
-            self.state.waiting.extend(self.state.taken.drain(..));
+            self.state.waiting.extend(self.state.batch.drain(..));
         }
     }
 
@@ -201,12 +207,12 @@ impl Writer {
         state.written.clear();
         state.released.clear();
         state.bytes = 0;
-        let room = self.segment.length.saturating_sub(self.segment.end);
+        let free_bytes = self.segment.length.saturating_sub(self.segment.end);
         let mut first = true;
         while let Some(command) = state.waiting.front() {
             let cost = command.cost();
             // The first command may exceed a segment, and then gets a segment of its own size.
-            if !first && state.group.length() + cost > room {
+            if !first && state.group.length() + cost > free_bytes {
                 break;
             }
             first = false;
@@ -233,11 +239,11 @@ impl Writer {
         loop {
             // Under load, or on a full disk, the writer does not return to its timers.
             self.check_directory_if_due()?;
-            let tried = self
+            let result = self
                 .identify()
-                .and_then(|()| self.place(length))
+                .and_then(|()| self.ensure_space(length))
                 .and_then(|()| self.write());
-            match tried {
+            match result {
                 Ok(group) => {
                     // Unlike a write, a failed sync is never retried. The kernel may have dropped
                     // the dirty pages, and a second sync would then succeed without them.
@@ -275,7 +281,11 @@ impl Writer {
 
     fn check_directory_if_due(&mut self) -> Result<(), DiskFailure> {
         let now = self.inbox.now();
-        if self.state.check_directory_at.is_some_and(|at| now < at) {
+        if self
+            .state
+            .check_directory_at
+            .is_some_and(|deadline| now < deadline)
+        {
             return Ok(());
         }
         self.state.check_directory_at = Some(now + DIRECTORY_CHECK_INTERVAL);
@@ -317,7 +327,7 @@ impl Writer {
     }
 
     /// Switches to the next segment if `length` bytes do not fit this one.
-    fn place(&mut self, length: u64) -> Result<(), WriteFailure> {
+    fn ensure_space(&mut self, length: u64) -> Result<(), WriteFailure> {
         let has_room = self.segment.end + length <= self.segment.length;
         if has_room && self.state.prepared.is_none() {
             return Ok(());
@@ -345,18 +355,18 @@ impl Writer {
         // every few small write groups would trigger it, and the whole log would be written twice.
         let ahead = self.options.zero_ahead;
         // Cap the sample, so that a single checkpoint does not disable zeroing for long.
-        self.state.usual = (63 * self.state.usual + length.min(ahead / 16)) / 64;
-        let pays = length.max(self.state.usual) < ahead / 128;
+        self.state.average_bytes = (63 * self.state.average_bytes + length.min(ahead / 16)) / 64;
+        let is_worthwhile = length.max(self.state.average_bytes) < ahead / 128;
         let mut zeros_end = end;
-        if end > segment.zeroed && end < segment.length && pays {
+        if end > segment.zeroed && end < segment.length && is_worthwhile {
             zeros_end = (end + ahead).min(segment.length);
             segment.zeroed = zeros_end;
         }
         let written = segment.write(&group, zeros_end);
         let path = &segment.path;
         if let Err(error) = written {
-            let trouble = trouble("write", path)(error);
-            if matches!(trouble, WriteFailure::Full) {
+            let failure = trouble("write", path)(error);
+            if matches!(failure, WriteFailure::Full) {
                 // Roll back the partial write group. The next write extends the file again.
                 segment
                     .file
@@ -364,7 +374,7 @@ impl Writer {
                     .map_err(broken("truncate", path))?;
                 segment.zeroed = segment.end;
             }
-            return Err(trouble);
+            return Err(failure);
         }
         Ok(UnsyncedGroup {
             end,
@@ -374,7 +384,7 @@ impl Writer {
 
     fn sync(&mut self, group: UnsyncedGroup) -> Result<(), DiskFailure> {
         let segment = &mut self.segment;
-        settled(
+        succeeded(
             segment
                 .file
                 .sync()
@@ -438,11 +448,11 @@ impl Writer {
                 break;
             }
         }
-        let again = self
+        let is_retry_due = self
             .state
             .delete_at
-            .is_some_and(|at| at <= self.inbox.now());
-        if numbers.is_empty() && !again {
+            .is_some_and(|deadline| deadline <= self.inbox.now());
+        if numbers.is_empty() && !is_retry_due {
             return Ok(());
         }
         self.report_length();
@@ -450,7 +460,7 @@ impl Writer {
         if self.state.full {
             // Only a full disk needs the space immediately. Otherwise this sync would just delay
             // the next write group.
-            settled(self.log_dir.sync_names())?;
+            succeeded(self.log_dir.sync_names())?;
             self.state.retry_at = Some(self.inbox.now());
         }
         Ok(())
@@ -471,15 +481,15 @@ impl Writer {
     }
 
     fn report_length(&mut self) {
-        let room = match self.state.full {
+        let segment_capacity = match self.state.full {
             true => 0,
             false => self.log_dir.room(self.ledger.count()),
         };
         let limit = self.options.reclaim_segments;
-        self.state.lacks_space = room < 4 * self.ledger.count();
+        self.state.lacks_space = segment_capacity < 4 * self.ledger.count();
         let usage = self.ledger.usage(self.log_dir.segment_bytes);
         self.inbox
-            .set_usage(usage, self.ledger.reclaim(limit, room));
+            .set_usage(usage, self.ledger.reclaim(limit, segment_capacity));
     }
 
     /// Switches to a new segment. May be retried after [`WriteFailure::Full`].
@@ -502,9 +512,9 @@ impl Writer {
         };
         // The identity file must name the segment before any record is written to it. Otherwise the
         // loss of the newest segment would leave a shorter log that looks complete.
-        if let Err(trouble) = self.log_dir.activate(&mut segment, stored) {
+        if let Err(failure) = self.log_dir.activate(&mut segment, stored) {
             self.state.prepared = Some(segment);
-            return Err(trouble);
+            return Err(failure);
         }
         self.ledger.open(segment.number, segment.length);
         self.segment = segment;
@@ -532,7 +542,7 @@ impl Writer {
 
     fn timer(&mut self, seal: Option<Instant>) -> Result<(), DiskFailure> {
         self.retry()?;
-        if seal.is_some_and(|at| at <= self.inbox.now()) {
+        if seal.is_some_and(|deadline| deadline <= self.inbox.now()) {
             self.seal()?;
         }
         self.delete()
@@ -544,7 +554,7 @@ impl Writer {
         self.state.group.start(&self.state.acknowledged);
         let length = self.state.group.length();
         // Skip the seal on a full disk: the next write group serves as one.
-        match self.place(length).and_then(|()| self.write()) {
+        match self.ensure_space(length).and_then(|()| self.write()) {
             Ok(group) => {
                 self.sync(group)?;
                 self.state.acknowledged.clear();
@@ -569,14 +579,14 @@ impl Writer {
     /// If a retry is due, checks whether the full disk has space again.
     fn retry(&mut self) -> Result<(), DiskFailure> {
         match self.state.retry_at {
-            Some(at) if at <= self.inbox.now() => self.replenish(),
+            Some(deadline) if deadline <= self.inbox.now() => self.replenish(),
             _ => Ok(()),
         }
     }
 
     /// The disk stops counting as full once the reserve can be created again.
     fn replenish(&mut self) -> Result<(), DiskFailure> {
-        if settled(self.log_dir.replenish())? {
+        if succeeded(self.log_dir.replenish())? {
             self.state.full = false;
             self.state.retry_at = None;
             self.completion.full(false);
@@ -603,15 +613,15 @@ impl Writer {
             ..self.log_dir.stored
         };
         if stored != self.log_dir.stored {
-            settled(self.log_dir.identify(stored))?;
+            succeeded(self.log_dir.identify(stored))?;
         }
         Ok(())
     }
 }
 
 /// Whether the operation succeeded. A full disk yields false rather than an error.
-fn settled(tried: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
-    match tried {
+fn succeeded(result: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
+    match result {
         Ok(()) => Ok(true),
         Err(WriteFailure::Full) => Ok(false),
         Err(WriteFailure::Broken(failure)) => Err(failure),
@@ -619,7 +629,7 @@ fn settled(tried: Result<(), WriteFailure>) -> Result<bool, DiskFailure> {
 }
 
 /// Adds `append` to the per-group LSN ranges of a write group.
-fn note(written: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
+fn extend_ranges(written: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
     if append.count() == 0 {
         return;
     }

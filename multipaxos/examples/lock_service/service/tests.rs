@@ -2,37 +2,40 @@ use super::*;
 use consensus_core::Epoch;
 use proptest::prelude::*;
 
-fn ask(service: &mut Service, at: u64, operation: &Operation) -> Outcome {
-    let response = service.apply(Index(at), &encode(operation));
+fn execute(service: &mut Service, index: u64, operation: &Operation) -> Outcome {
+    let response = service.apply(Index(index), &encode(operation));
     Outcome::decode(response).expect("just written")
 }
 
 /// Opens a session with a lease of `lease` milliseconds and queues it for the lock.
-fn enqueue(service: &mut Service, at: u64, lease: u64) -> Outcome {
-    ask(service, at, &Operation::Open { lease });
+fn enqueue(service: &mut Service, index: u64, lease: u64) -> Outcome {
+    execute(service, index, &Operation::Open { lease });
     let acquire = Operation::Acquire {
-        session: at,
+        session: index,
         name: "door".into(),
         waits: true,
     };
-    ask(service, at + 1, &acquire)
+    execute(service, index + 1, &acquire)
 }
 
-fn tick(service: &mut Service, at: u64, led: u64) {
+fn tick(service: &mut Service, index: u64, leader_time: u64) {
     let epoch = Epoch::of_term(1);
-    let tick = Tick { epoch, led };
-    ask(service, at, &Operation::Tick { tick });
+    let tick = Tick {
+        epoch,
+        led: leader_time,
+    };
+    execute(service, index, &Operation::Tick { tick });
 }
 
 /// The leases start at the next tick.
 fn service() -> Service {
     let mut service = Service::default();
     tick(&mut service, 1, 0);
-    let held = enqueue(&mut service, 10, 100);
-    assert_eq!(held, Outcome::Held { token: 11 });
-    for (before, at) in [(0, 20), (1, 30), (2, 40)] {
-        let waits = enqueue(&mut service, at, if at == 40 { 900 } else { 100 });
-        assert_eq!(waits, Outcome::Waiting { before });
+    let holder = enqueue(&mut service, 10, 100);
+    assert_eq!(holder, Outcome::Held { token: 11 });
+    for (before, index) in [(0, 20), (1, 30), (2, 40)] {
+        let waiter = enqueue(&mut service, index, if index == 40 { 900 } else { 100 });
+        assert_eq!(waiter, Outcome::Waiting { before });
     }
     service
 }
@@ -61,14 +64,14 @@ fn renewal_restarts_the_lease() {
     let mut service = service();
     tick(&mut service, 50, 50);
     tick(&mut service, 51, 150);
-    ask(&mut service, 52, &Operation::Keep { session: 10 });
+    execute(&mut service, 52, &Operation::Keep { session: 10 });
     tick(&mut service, 53, 200);
     tick(&mut service, 54, 300);
     assert_eq!(service.locks["door".as_bytes()].holder, 10);
     tick(&mut service, 55, 301);
     assert_eq!(service.locks["door".as_bytes()].holder, 40);
     let keep = Operation::Keep { session: 10 };
-    assert_eq!(ask(&mut service, 56, &keep), Outcome::NoSession {});
+    assert_eq!(execute(&mut service, 56, &keep), Outcome::NoSession {});
 }
 
 /// Every replica must reach the same state, even from a log written by an earlier version.
@@ -76,14 +79,14 @@ fn renewal_restarts_the_lease() {
 fn lease_in_an_old_log_keeps_its_expiry() {
     let mut service = Service::default();
     tick(&mut service, 1, 100);
-    ask(&mut service, 10, &Operation::EarlierOpen { lease: 100 });
+    execute(&mut service, 10, &Operation::EarlierOpen { lease: 100 });
     tick(&mut service, 11, 199);
     let keep = Operation::EarlierKeep { session: 10 };
-    assert_eq!(ask(&mut service, 12, &keep), Outcome::Done {});
+    assert_eq!(execute(&mut service, 12, &keep), Outcome::Done {});
     tick(&mut service, 13, 298);
     assert!(service.sessions.contains_key(&10));
     tick(&mut service, 14, 299);
-    assert_eq!(ask(&mut service, 15, &keep), Outcome::NoSession {});
+    assert_eq!(execute(&mut service, 15, &keep), Outcome::NoSession {});
 }
 
 /// The client starts the lease when it sends the request, which may be just before a tick.
@@ -100,7 +103,7 @@ fn lock_is_not_reassigned_while_the_holder_considers_it_valid() {
     tick(&mut service, 31, 1_150);
     // At 1249. The last tick is delivered again.
     let keep = Operation::Keep { session: 10 };
-    assert_eq!(ask(&mut service, 32, &keep), Outcome::Done {});
+    assert_eq!(execute(&mut service, 32, &keep), Outcome::Done {});
     tick(&mut service, 33, 1_150);
     tick(&mut service, 34, 1_250);
     tick(&mut service, 35, 2_200);
@@ -137,11 +140,11 @@ fn operation() -> impl Strategy<Value = Operation> {
         number().prop_map(|lease| Operation::Open { lease }),
         number().prop_map(|session| Operation::Keep { session }),
         number().prop_map(|session| Operation::Close { session }),
-        (number(), name(), any::<bool>()).prop_map(|(session, name, waits)| {
+        (number(), name(), any::<bool>()).prop_map(|(session, name, should_wait)| {
             Operation::Acquire {
                 session,
                 name,
-                waits,
+                waits: should_wait,
             }
         }),
         (number(), name()).prop_map(|(session, name)| Operation::Release { session, name }),
@@ -149,11 +152,14 @@ fn operation() -> impl Strategy<Value = Operation> {
         (name(), number()).prop_map(|(name, token)| Operation::Check { name, token }),
         name().prop_map(|name| Operation::Holder { name }),
         (name(), number()).prop_map(|(prefix, after)| Operation::Events { prefix, after }),
-        number().prop_map(|by| Operation::Raise { by }),
-        (number(), number()).prop_map(|(term, led)| {
+        number().prop_map(|amount| Operation::Raise { by: amount }),
+        (number(), number()).prop_map(|(term, leader_time)| {
             let epoch = Epoch::of_term(term);
             Operation::Tick {
-                tick: Tick { epoch, led },
+                tick: Tick {
+                    epoch,
+                    led: leader_time,
+                },
             }
         }),
     ]
@@ -167,7 +173,7 @@ proptest! {
     ) {
         let mut service = Service::default();
         for (at, operation) in (1..).zip(&operations) {
-            ask(&mut service, at, operation);
+            execute(&mut service, at, operation);
         }
         service.apply(Index(100), &noise);
         let mut restored = Service::default();
@@ -183,16 +189,18 @@ fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
     let mut restored = Service::default();
     restored.restore(service.snapshot()).expect("just written");
     assert_eq!(
-        ask(&mut restored, 42, &Operation::Raise { by: 1_000 }),
+        execute(&mut restored, 42, &Operation::Raise { by: 1_000 }),
         Outcome::Done {}
     );
     // The clock is behind the one used for the previous raise.
-    let outcome = ask(&mut restored, 42, &Operation::Raise { by: 999 });
+    let outcome = execute(&mut restored, 42, &Operation::Raise { by: 999 });
     assert_eq!(outcome, Outcome::NotRaised { above: 1_000 });
-    let mut again = Service::default();
-    again.restore(restored.snapshot()).expect("just written");
-    for mut replica in [restored, again] {
-        let Outcome::Session { session } = ask(&mut replica, 43, &Operation::Open { lease: 9 })
+    let mut second_copy = Service::default();
+    second_copy
+        .restore(restored.snapshot())
+        .expect("just written");
+    for mut replica in [restored, second_copy] {
+        let Outcome::Session { session } = execute(&mut replica, 43, &Operation::Open { lease: 9 })
         else {
             panic!("expected an opened session");
         };
@@ -202,7 +210,7 @@ fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
             waits: false,
         };
         let token = 1_044;
-        assert_eq!(ask(&mut replica, 44, &acquire), Outcome::Held { token });
+        assert_eq!(execute(&mut replica, 44, &acquire), Outcome::Held { token });
     }
 }
 
@@ -220,18 +228,26 @@ fn everything_survives_a_snapshot() {
 #[test]
 fn locks_with_long_names_do_not_fill_the_memory() {
     let mut service = Service::default();
-    let Outcome::Session { session } = ask(&mut service, 1, &Operation::Open { lease: 9 }) else {
+    let Outcome::Session { session } = execute(&mut service, 1, &Operation::Open { lease: 9 })
+    else {
         panic!("expected an opened session");
     };
-    for at in (2..202).step_by(2) {
+    for index in (2..202).step_by(2) {
         let name = Bytes::from(vec![b'a'; 1 << 20]);
         let acquire = Operation::Acquire {
             session,
             name: name.clone(),
             waits: false,
         };
-        assert_eq!(ask(&mut service, at, &acquire), Outcome::Held { token: at });
-        let released = ask(&mut service, at + 1, &Operation::Release { session, name });
+        assert_eq!(
+            execute(&mut service, index, &acquire),
+            Outcome::Held { token: index }
+        );
+        let released = execute(
+            &mut service,
+            index + 1,
+            &Operation::Release { session, name },
+        );
         assert_eq!(released, Outcome::Done {});
     }
     let bytes: usize = service.snapshot().map(|piece| piece.len()).sum();
@@ -243,8 +259,8 @@ fn locks_with_long_names_do_not_fill_the_memory() {
         prefix: Bytes::new(),
         after,
     };
-    let forgotten = ask(&mut restored, 202, &events(100));
+    let forgotten = execute(&mut restored, 202, &events(100));
     assert_eq!(forgotten, Outcome::Forgotten { until: 201 });
-    let newest = ask(&mut restored, 203, &events(199));
+    let newest = execute(&mut restored, 203, &events(199));
     assert!(matches!(newest, Outcome::Events { events, .. } if events.len() == 2));
 }

@@ -2,15 +2,18 @@ use super::*;
 use consensus_core::Epoch;
 use proptest::prelude::*;
 
-fn ask(store: &mut Store, at: u64, operation: &Operation) -> Outcome {
-    let response = store.apply(Index(at), &encode(operation));
+fn execute(store: &mut Store, index: u64, operation: &Operation) -> Outcome {
+    let response = store.apply(Index(index), &encode(operation));
     Outcome::decode(response).expect("just written")
 }
 
-fn tick(term: u64, led: u64) -> Operation {
+fn tick(term: u64, leader_time: u64) -> Operation {
     let epoch = Epoch::of_term(term);
     Operation::Tick {
-        tick: Tick { epoch, led },
+        tick: Tick {
+            epoch,
+            led: leader_time,
+        },
     }
 }
 
@@ -23,75 +26,78 @@ fn restored(store: &Store) -> Store {
 #[test]
 fn lease_that_overflows_the_clock_never_expires() {
     let mut store = Store::default();
-    ask(&mut store, 1, &tick(1, 0));
-    ask(&mut store, 2, &tick(1, 5));
-    let granted = ask(&mut store, 3, &Operation::Grant { ttl: u64::MAX });
+    execute(&mut store, 1, &tick(1, 0));
+    execute(&mut store, 2, &tick(1, 5));
+    let granted = execute(&mut store, 3, &Operation::Grant { ttl: u64::MAX });
     assert_eq!(granted, Outcome::Lease { lease: 3 });
     let put = Operation::Put {
         key: "a".into(),
         value: "1".into(),
         lease: Some(3),
     };
-    ask(&mut store, 4, &put);
-    let kept = ask(&mut store, 5, &Operation::KeepAlive { lease: 3 });
-    assert_eq!(kept, Outcome::Lease { lease: 3 });
-    ask(&mut store, 6, &tick(1, u64::MAX));
+    execute(&mut store, 4, &put);
+    let renewed = execute(&mut store, 5, &Operation::KeepAlive { lease: 3 });
+    assert_eq!(renewed, Outcome::Lease { lease: 3 });
+    execute(&mut store, 6, &tick(1, u64::MAX));
     let mut store = restored(&store);
     let get = Operation::Get { key: "a".into() };
-    assert!(matches!(ask(&mut store, 7, &get), Outcome::Value { .. }));
+    assert!(matches!(
+        execute(&mut store, 7, &get),
+        Outcome::Value { .. }
+    ));
 }
 
 /// The client starts the lease when it sends the request, which may be just before a tick.
 #[test]
 fn lease_lasts_its_full_duration_after_grant_or_renewal() {
     let mut store = Store::default();
-    ask(&mut store, 1, &tick(1, 0));
-    ask(&mut store, 2, &tick(1, 100));
+    execute(&mut store, 1, &tick(1, 0));
+    execute(&mut store, 2, &tick(1, 100));
     // At 199.
-    ask(&mut store, 3, &Operation::Grant { ttl: 1_000 });
-    ask(&mut store, 4, &tick(1, 1_100));
+    execute(&mut store, 3, &Operation::Grant { ttl: 1_000 });
+    execute(&mut store, 4, &tick(1, 1_100));
     // At 1198.
     let keep = Operation::KeepAlive { lease: 3 };
-    assert_eq!(ask(&mut store, 5, &keep), Outcome::Lease { lease: 3 });
+    assert_eq!(execute(&mut store, 5, &keep), Outcome::Lease { lease: 3 });
     let mut store = restored(&store);
     // A former leader wrote this tick before the command.
-    ask(&mut store, 6, &tick(2, 0));
-    ask(&mut store, 7, &Operation::Grant { ttl: 1_000 });
-    ask(&mut store, 8, &tick(1, 1_150));
-    ask(&mut store, 9, &tick(2, 90));
-    ask(&mut store, 10, &tick(2, 1_090));
+    execute(&mut store, 6, &tick(2, 0));
+    execute(&mut store, 7, &Operation::Grant { ttl: 1_000 });
+    execute(&mut store, 8, &tick(1, 1_150));
+    execute(&mut store, 9, &tick(2, 90));
+    execute(&mut store, 10, &tick(2, 1_090));
     let keep = Operation::KeepAlive { lease: 7 };
-    assert_eq!(ask(&mut store, 11, &keep), Outcome::Lease { lease: 7 });
-    ask(&mut store, 12, &tick(2, 2_000));
-    ask(&mut store, 13, &tick(2, 3_001));
-    assert_eq!(ask(&mut store, 14, &keep), Outcome::Missing {});
+    assert_eq!(execute(&mut store, 11, &keep), Outcome::Lease { lease: 7 });
+    execute(&mut store, 12, &tick(2, 2_000));
+    execute(&mut store, 13, &tick(2, 3_001));
+    assert_eq!(execute(&mut store, 14, &keep), Outcome::Missing {});
 }
 
 /// Every replica must reach the same state, even from a log written by an earlier version.
 #[test]
 fn lease_in_an_old_log_keeps_its_expiry() {
     let mut store = Store::default();
-    ask(&mut store, 1, &tick(1, 100));
-    ask(&mut store, 2, &Operation::EarlierGrant { ttl: 1_000 });
+    execute(&mut store, 1, &tick(1, 100));
+    execute(&mut store, 2, &Operation::EarlierGrant { ttl: 1_000 });
     let keep = Operation::EarlierKeepAlive { lease: 2 };
-    ask(&mut store, 3, &tick(1, 1_099));
-    assert_eq!(ask(&mut store, 4, &keep), Outcome::Lease { lease: 2 });
-    ask(&mut store, 5, &tick(1, 2_098));
+    execute(&mut store, 3, &tick(1, 1_099));
+    assert_eq!(execute(&mut store, 4, &keep), Outcome::Lease { lease: 2 });
+    execute(&mut store, 5, &tick(1, 2_098));
     assert!(store.leases.contains_key(&2));
-    ask(&mut store, 6, &tick(1, 2_099));
-    assert_eq!(ask(&mut store, 7, &keep), Outcome::Missing {});
+    execute(&mut store, 6, &tick(1, 2_099));
+    assert_eq!(execute(&mut store, 7, &keep), Outcome::Missing {});
 }
 
 #[test]
 fn overwritten_values_do_not_fill_the_memory() {
     let mut store = Store::default();
-    for at in 1..=100 {
+    for index in 1..=100 {
         let put = Operation::Put {
             key: "a".into(),
             value: vec![0; 1 << 20].into(),
             lease: None,
         };
-        ask(&mut store, at, &put);
+        execute(&mut store, index, &put);
     }
     let mut store = restored(&store);
     let bytes: usize = store.snapshot().map(|piece| piece.len()).sum();
@@ -100,46 +106,49 @@ fn overwritten_values_do_not_fill_the_memory() {
         prefix: "a".into(),
         after,
     };
-    let forgotten = ask(&mut store, 101, &watch(50));
+    let forgotten = execute(&mut store, 101, &watch(50));
     assert_eq!(forgotten, Outcome::Forgotten { revision: 100 });
-    let newest = ask(&mut store, 102, &watch(99));
+    let newest = execute(&mut store, 102, &watch(99));
     assert!(matches!(newest, Outcome::Changes { changes, .. } if changes.len() == 1));
 }
 
-fn put(store: &mut Store, at: u64, key: &'static str, lease: u64) {
+fn put(store: &mut Store, index: u64, key: &'static str, lease: u64) {
     let put = Operation::Put {
         key: key.into(),
         value: "1".into(),
         lease: Some(lease),
     };
-    assert_eq!(ask(store, at, &put), Outcome::Done { revision: at });
+    assert_eq!(
+        execute(store, index, &put),
+        Outcome::Done { revision: index }
+    );
 }
 
 /// Other nodes may run an earlier version, which scanned the keys once per lease.
 #[test]
 fn keys_that_expire_together_are_ordered_by_lease_then_key() {
     let mut store = Store::default();
-    ask(&mut store, 1, &tick(1, 0));
+    execute(&mut store, 1, &tick(1, 0));
     for lease in [2, 3, 4] {
         let ttl = if lease == 4 { 9_000 } else { 100 };
-        ask(&mut store, lease, &Operation::Grant { ttl });
+        execute(&mut store, lease, &Operation::Grant { ttl });
     }
-    for (at, key, lease) in [
+    for (index, key, lease) in [
         (5, "d", 2),
         (6, "b", 3),
         (7, "a", 3),
         (8, "c", 2),
         (9, "e", 4),
     ] {
-        put(&mut store, at, key, lease);
+        put(&mut store, index, key, lease);
     }
-    ask(&mut store, 10, &tick(1, 1));
-    ask(&mut store, 11, &tick(1, 200));
+    execute(&mut store, 10, &tick(1, 1));
+    execute(&mut store, 11, &tick(1, 200));
     let watch = Operation::Watch {
         prefix: Bytes::new(),
         after: 10,
     };
-    let Outcome::Changes { changes, .. } = ask(&mut store, 12, &watch) else {
+    let Outcome::Changes { changes, .. } = execute(&mut store, 12, &watch) else {
         panic!("expected the complete history");
     };
     let expected = ["c", "d", "a", "b"].map(|key| (Bytes::from(key), None));
@@ -150,21 +159,21 @@ fn keys_that_expire_together_are_ordered_by_lease_then_key() {
 #[test]
 fn state_larger_than_one_response_is_listed_in_pages() {
     let mut store = Store::default();
-    for at in 0..40 {
+    for index in 0..40 {
         let put = Operation::Put {
-            key: format!("a{at:02}").into(),
+            key: format!("a{index:02}").into(),
             value: vec![0; 1 << 20].into(),
             lease: None,
         };
-        ask(&mut store, at, &put);
+        execute(&mut store, index, &put);
     }
-    for (at, key) in (40..).zip(["", "a", "b"]) {
+    for (index, key) in (40..).zip(["", "a", "b"]) {
         let put = Operation::Put {
             key: key.into(),
             value: "1".into(),
             lease: None,
         };
-        ask(&mut store, at, &put);
+        execute(&mut store, index, &put);
     }
     let (mut listed, mut after) = (Vec::new(), None);
     loop {
@@ -190,39 +199,41 @@ fn state_larger_than_one_response_is_listed_in_pages() {
 #[test]
 fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
     let mut store = Store::default();
-    ask(&mut store, 1, &tick(1, 0));
-    ask(&mut store, 2, &Operation::Grant { ttl: 100 });
+    execute(&mut store, 1, &tick(1, 0));
+    execute(&mut store, 2, &Operation::Grant { ttl: 100 });
     put(&mut store, 3, "a", 2);
     put(&mut store, 4, "b", 2);
     let changes = [("a", Some("2")), ("b", None), ("c", Some("2")), ("d", None)];
     let changes = changes.map(|(key, value)| (Bytes::from(key), value.map(Bytes::from)));
     let transact = |compare: [(&'static str, u64); 2], lease| Operation::Transact {
-        compare: compare.map(|(key, is)| (Bytes::from(key), is)).to_vec(),
+        compare: compare
+            .map(|(key, revision)| (Bytes::from(key), revision))
+            .to_vec(),
         changes: changes.to_vec(),
         lease,
     };
     let before = store.snapshot().collect::<Vec<_>>();
-    let differs = ask(&mut store, 5, &transact([("a", 3), ("b", 3)], None));
+    let differs = execute(&mut store, 5, &transact([("a", 3), ("b", 3)], None));
     let key = Bytes::from("b");
     assert_eq!(differs, Outcome::Differs { key, revision: 4 });
-    let ended = ask(&mut store, 6, &transact([("a", 3), ("b", 4)], Some(1)));
-    assert_eq!(ended, Outcome::Missing {});
+    let outcome = execute(&mut store, 6, &transact([("a", 3), ("b", 4)], Some(1)));
+    assert_eq!(outcome, Outcome::Missing {});
     assert_eq!(store.snapshot().collect::<Vec<_>>(), before);
 
-    let done = ask(&mut store, 7, &transact([("a", 3), ("c", 0)], Some(2)));
+    let done = execute(&mut store, 7, &transact([("a", 3), ("c", 0)], Some(2)));
     assert_eq!(done, Outcome::Done { revision: 7 });
     let watch = Operation::Watch {
         prefix: Bytes::new(),
         after: 4,
     };
     // Deleting an absent key is not a change.
-    let told = Outcome::Changes {
+    let expected = Outcome::Changes {
         revision: 7,
         changes: changes[..3].to_vec(),
     };
-    assert_eq!(ask(&mut store, 8, &watch), told);
-    ask(&mut store, 9, &tick(1, 1));
-    ask(&mut store, 10, &tick(1, 200));
+    assert_eq!(execute(&mut store, 8, &watch), expected);
+    execute(&mut store, 9, &tick(1, 1));
+    execute(&mut store, 10, &tick(1, 200));
     assert!(store.entries.is_empty(), "the keys expire with the lease");
 }
 
@@ -274,7 +285,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         (text(), number()).prop_map(|(prefix, after)| Operation::Watch { prefix, after }),
         number().prop_map(|ttl| Operation::Grant { ttl }),
         number().prop_map(|lease| Operation::KeepAlive { lease }),
-        (number(), number()).prop_map(|(term, led)| tick(term, led)),
+        (number(), number()).prop_map(|(term, leader_time)| tick(term, leader_time)),
         transaction(),
     ]
 }
@@ -287,7 +298,7 @@ proptest! {
     ) {
         let mut store = Store::default();
         for (at, operation) in (1..).zip(&operations) {
-            ask(&mut store, at, operation);
+            execute(&mut store, at, operation);
         }
         store.apply(Index(100), &noise);
         let pieces = |store: &Store| store.snapshot().collect::<Vec<_>>();
@@ -299,28 +310,28 @@ proptest! {
 #[test]
 fn key_does_not_pin_the_command_that_first_wrote_it() {
     let mut store = Store::default();
-    ask(&mut store, 1, &Operation::Grant { ttl: 10 });
+    execute(&mut store, 1, &Operation::Grant { ttl: 10 });
     let command = Bytes::from(vec![b'a'; 1 << 20]);
-    let put = |at: u64, value: Bytes| Operation::Put {
-        key: command.slice(..at as usize),
+    let put = |index: u64, value: Bytes| Operation::Put {
+        key: command.slice(..index as usize),
         value,
         lease: Some(1),
     };
-    for at in 2..=4 {
-        store.execute(at, put(at, command.slice(8..)));
-        store.execute(at + 10, put(at, "short".into()));
+    for index in 2..=4 {
+        store.execute(index, put(index, command.slice(8..)));
+        store.execute(index + 10, put(index, "short".into()));
     }
     // The lease's expiry records the deleted keys in the history.
     store.history.clear();
     store.end(20, &[1]);
     assert_eq!(store.history.len(), 3);
-    for (at, value) in [(21, Some(command.slice(8..))), (22, None)] {
+    for (index, value) in [(21, Some(command.slice(8..))), (22, None)] {
         let transact = Operation::Transact {
             compare: Vec::new(),
             changes: vec![(command.slice(..5), value)],
             lease: None,
         };
-        store.execute(at, transact);
+        store.execute(index, transact);
     }
     assert_eq!(store.history.len(), 5);
     assert!(command.is_unique());

@@ -45,7 +45,11 @@ fn select_rows<'a>(frozen: &'a Connection, table: &str) -> rusqlite::Result<Stat
         stored.join(","),
         quote(table)
     );
-    let is_free = |name: &&str| !columns.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let is_free = |name: &&str| {
+        !columns
+            .iter()
+            .any(|column| column.name.eq_ignore_ascii_case(name))
+    };
     let rowid = ["_rowid_", "rowid", "oid"].into_iter().find(is_free);
     let with_rowid = frozen.prepare(&format!("SELECT {}, {rest}", rowid.unwrap_or("NULL")));
     with_rowid.or_else(|error| match error.into() {

@@ -99,21 +99,23 @@ fn reads_clock(name: &str, call: &Context<'_>) -> bool {
         "timediff" => 0..2,
         _ => 0..1,
     };
-    let is = |argument: usize, words: &str| {
+    let argument_is = |argument: usize, words: &str| {
         let bytes = call.get_raw(argument).as_bytes().unwrap_or_default();
         let before_nul = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
         is_one_of(&String::from_utf8_lossy(before_nul), words)
     };
     call.len() < times.end
-        || (times.end..call.len()).any(|modifier| is(modifier, "localtime utc"))
+        || (times.end..call.len()).any(|modifier| argument_is(modifier, "localtime utc"))
         || times
             .into_iter()
-            .any(|time| is(time, "now subsec subsecond"))
+            .any(|time| argument_is(time, "now subsec subsecond"))
 }
 
 /// `prefix` is SQL that precedes the first argument.
 fn call_builtin(name: &str, prefix: &str, call: &Context<'_>) -> rusqlite::Result<Output> {
     let expression = format!("{name}({prefix}{})", vec!["?"; call.len()].join(","));
-    let arguments: Vec<_> = (0..call.len()).map(|each| call.get_raw(each)).collect();
+    let arguments: Vec<_> = (0..call.len())
+        .map(|position| call.get_raw(position))
+        .collect();
     evaluate(&expression, &arguments)
 }

@@ -275,12 +275,12 @@ impl Guard {
         let connection = &self.connection;
         match &statement.kind {
             // Unlike the pragma, this also works inside a transaction.
-            Kind::ForeignKeys(on) => {
-                connection.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, *on)?;
+            Kind::ForeignKeys(is_enabled) => {
+                connection.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, *is_enabled)?;
             }
             // Opens only the tables behind virtual tables. The schema itself stays read-only.
-            Kind::WritableSchema(on) => {
-                connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, !on)?;
+            Kind::WritableSchema(is_enabled) => {
+                connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, !is_enabled)?;
             }
             Kind::VirtualTable { name, definition } => self.declare(name, definition)?,
             Kind::Read | Kind::Write => {

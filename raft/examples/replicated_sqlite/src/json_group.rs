@@ -67,7 +67,9 @@ impl Aggregate<Members, (Output, SubType)> for JsonGroup {
             if is_omitted(row) {
                 return Ok(());
             }
-            let arguments: Vec<_> = (0..row.len()).map(|each| row.get_raw(each)).collect();
+            let arguments: Vec<_> = (0..row.len())
+                .map(|position| row.get_raw(position))
+                .collect();
             let last = row.len() - 1;
             let is_json = row.get_subtype(last) == JSON_SUBTYPE
                 && matches!(arguments[last], ValueRef::Text(_));

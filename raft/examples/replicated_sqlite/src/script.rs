@@ -63,11 +63,11 @@ impl<'a> Script<'a> {
         if in_transaction {
             return Err(UNPAIRED.into());
         }
-        if let [only] = &statements[..]
-            && only.kind == Kind::ForeignKeys(false)
+        if let [statement] = &statements[..]
+            && statement.kind == Kind::ForeignKeys(false)
         {
             let reason = "the setting ends with the text: send it with the statements that need it";
-            return Err(rejection(only.sql, reason));
+            return Err(rejection(statement.sql, reason));
         }
         let script = Self { statements };
         let explain = script.statements.iter().find(|s| s.keyword == "EXPLAIN");
@@ -80,7 +80,10 @@ impl<'a> Script<'a> {
 
     pub fn is_read_only(&self) -> bool {
         let writes = |kind: &Kind| matches!(kind, Kind::Write | Kind::VirtualTable { .. });
-        !self.statements.iter().any(|each| writes(&each.kind))
+        !self
+            .statements
+            .iter()
+            .any(|statement| writes(&statement.kind))
     }
 }
 
@@ -233,8 +236,8 @@ fn is_in_trigger(tokens: &[&str]) -> bool {
 /// Length of the word, quoted text, comment or single character with which `text` starts.
 fn token_length(text: &str) -> usize {
     let through = |from: usize, end: &str| {
-        let found = text[from..].find(end);
-        found.map_or(text.len(), |at| from + at + end.len())
+        let position = text[from..].find(end);
+        position.map_or(text.len(), |offset| from + offset + end.len())
     };
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii();
     match text.as_bytes() {

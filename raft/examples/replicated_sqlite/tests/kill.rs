@@ -100,9 +100,9 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
 
     for kill in 0..KILLS {
         // Kill the node at an arbitrary point of its writes and snapshots.
-        let enough = written.load(SeqCst) + 1 + kill * 7 % 23;
+        let target = written.load(SeqCst) + 1 + kill * 7 % 23;
         let waited = timeout(TIMEOUT, async {
-            while written.load(SeqCst) < enough {
+            while written.load(SeqCst) < target {
                 sleep(Duration::from_millis(1)).await;
             }
         });
@@ -140,9 +140,9 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         "databases differ"
     );
     let rows: Vec<i64> = contents[0].1.iter().map(|(number, _)| *number).collect();
-    let once: BTreeSet<i64> = rows.iter().copied().collect();
-    assert_eq!(rows.len(), once.len(), "a command was executed twice");
-    assert_eq!(once, acknowledged, "rows that were acknowledged");
+    let distinct: BTreeSet<i64> = rows.iter().copied().collect();
+    assert_eq!(rows.len(), distinct.len(), "a command was executed twice");
+    assert_eq!(distinct, acknowledged, "rows that were acknowledged");
 
     // A node that is still replaying its log may report no checksum, so wait for a verdict.
     let operator = cluster.operator().unwrap();
@@ -179,19 +179,19 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let (nodes, _) = start(&dir);
-    let ask = |text| nodes.ask(&["sql", text]);
+    let run_sql = |text| nodes.ask(&["sql", text]);
     assert_eq!(
-        ask(
+        run_sql(
             "CREATE TABLE people (name TEXT, born INTEGER); INSERT INTO people VALUES ('Ada', 1815), ('Alan', 1912)"
         ),
         Ok(String::new())
     );
     assert_eq!(
-        ask("SELECT * FROM people ORDER BY born"),
+        run_sql("SELECT * FROM people ORDER BY born"),
         Ok("Ada\t1815\nAlan\t1912".into())
     );
     assert_eq!(
-        ask("UPDATE people SET born = 1 WHERE name = 'Ada' RETURNING born"),
+        run_sql("UPDATE people SET born = 1 WHERE name = 'Ada' RETURNING born"),
         Ok("1".into())
     );
     // A command that no node can execute is rejected. A panic would crash every node, and again at
@@ -199,7 +199,7 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
     let tables = "CREATE TABLE a (x PRIMARY KEY); CREATE TABLE b (x REFERENCES a DEFERRABLE INITIALLY DEFERRED); \
                   CREATE TABLE c (x REFERENCES replica_applied); \
                   CREATE TABLE d (x, at DEFAULT CURRENT_TIMESTAMP, number DEFAULT (random()))";
-    assert_eq!(ask(tables), Ok(String::new()));
+    assert_eq!(run_sql(tables), Ok(String::new()));
     for invalid in [
         "INSERT INTO b VALUES (42)",
         "INSERT INTO c VALUES (1)",
@@ -216,15 +216,15 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
         "CREATE TEMP TABLE gone (x)",
         "no SQL",
     ] {
-        let reason = ask(invalid).expect_err(invalid);
+        let reason = run_sql(invalid).expect_err(invalid);
         assert!(!reason.is_empty());
     }
     let endless =
         "WITH RECURSIVE n (x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
-    let reason = ask(endless).expect_err("the query is endless");
+    let reason = run_sql(endless).expect_err("the query is endless");
     assert!(reason.contains("took longer"), "{reason}");
-    assert_eq!(ask("INSERT INTO d VALUES (1, 2, 3)"), Ok(String::new()));
-    assert_eq!(ask("SELECT count(*) FROM people"), Ok("2".into()));
+    assert_eq!(run_sql("INSERT INTO d VALUES (1, 2, 3)"), Ok(String::new()));
+    assert_eq!(run_sql("SELECT count(*) FROM people"), Ok("2".into()));
 }
 
 /// No budget of steps limits the compiler, or the work within one step.

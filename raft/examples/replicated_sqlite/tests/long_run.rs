@@ -73,7 +73,7 @@ impl Nodes {
             .create(true)
             .append(true)
             .open(self.log(node));
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut child = Command::new(env!("CARGO_BIN_EXE_replicated_sqlite"))
             .arg(&self.dir)
             .arg(addresses.join(","))
@@ -87,7 +87,7 @@ impl Nodes {
         let line = timeout(TIMEOUT, spawn_blocking(move || lines.next())).await;
         let line = line.expect("the node becomes ready").unwrap();
         assert!(line.is_some(), "node {node} exited while it started");
-        began.elapsed()
+        started_at.elapsed()
     }
 
     async fn run(&self, node: NodeId) -> Duration {
@@ -103,8 +103,8 @@ impl Nodes {
             let Some(peak) = peak else { continue };
             let peak = peak.trim_end_matches("kB").trim().parse().unwrap();
             let mut peaks = self.peaks.lock().unwrap();
-            let known = peaks.entry(*node).or_default();
-            *known = (*known).max(peak);
+            let highest = peaks.entry(*node).or_default();
+            *highest = (*highest).max(peak);
         }
     }
 
@@ -145,11 +145,11 @@ impl Load {
         self.acknowledged.load(SeqCst) * ROWS_PER_COMMAND * ROW_BYTES
     }
 
-    /// Sends command number `n` no earlier than `n` times `pause` after `began`.
-    async fn write(self: Arc<Self>, sessions: SessionPool, began: Instant, pause: Duration) {
+    /// Sends command number `n` no earlier than `n` times `pause` after `started_at`.
+    async fn write(self: Arc<Self>, sessions: SessionPool, started_at: Instant, pause: Duration) {
         while !self.is_over.load(SeqCst) {
             let number = self.begun.fetch_add(1, SeqCst);
-            sleep_until(began + pause.mul_f64(number as f64)).await;
+            sleep_until(started_at + pause.mul_f64(number as f64)).await;
             let row = |row| {
                 let word = format!("{:016x}", random(number, row));
                 format!("('{}')", word.repeat(ROW_BYTES as usize / word.len()))
@@ -188,19 +188,19 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
         peaks: Mutex::default(),
     };
     let database = |node| cluster.data(node).with_extension("sqlite");
-    let [one, two, lost, blank] = [1, 2, 3, 4].map(NodeId);
-    tokio::join!(nodes.run(one), nodes.run(two), nodes.run(lost));
+    let [first, second, lost, blank] = [1, 2, 3, 4].map(NodeId);
+    tokio::join!(nodes.run(first), nodes.run(second), nodes.run(lost));
     let operator = cluster.operator().unwrap();
     let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
     let created = sessions.call("CREATE TABLE documents (body TEXT)").await;
     assert_eq!(created.unwrap(), "+");
 
-    let (load, began) = (Arc::new(Load::default()), Instant::now());
+    let (load, started_at) = (Arc::new(Load::default()), Instant::now());
     let pause = duration.mul_f64((ROWS_PER_COMMAND * ROW_BYTES) as f64 / size as f64);
-    let write = |_| tokio::spawn(Arc::clone(&load).write(sessions.clone(), began, pause));
+    let write = |_| tokio::spawn(Arc::clone(&load).write(sessions.clone(), started_at, pause));
     let writers: Vec<_> = (0..WRITERS).map(write).collect();
     let note = |event: String| {
-        let (seconds, megabytes) = (began.elapsed().as_secs(), load.bytes() / 1_000_000);
+        let (seconds, megabytes) = (started_at.elapsed().as_secs(), load.bytes() / 1_000_000);
         let peak = nodes.peaks.lock().unwrap().values().max().copied();
         let peak = peak.unwrap_or_default() >> 10;
         println!("{seconds:5} s {megabytes:6} MB, peak {peak:3} MiB  {event}");
@@ -226,10 +226,10 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
             // The last restart happens at the full size.
             let is_last = restarts.len() + 1 >= kills_min
                 && load.bytes() >= size
-                && began.elapsed() >= duration;
+                && started_at.elapsed() >= duration;
             let draw = random(seed, restarts.len() as u64);
             sleep((duration / 30).mul_f64((draw % 1_000) as f64 / 1_000.0)).await;
-            let node = [one, two, blank][(draw / 1_000 % 3) as usize];
+            let node = [first, second, blank][(draw / 1_000 % 3) as usize];
             nodes.kill(node);
             let restart = nodes.run(node).await;
             note(format!("node {node} serves {restart:.2?} after SIGKILL"));
@@ -265,7 +265,7 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     let rows = sessions.call("SELECT max(rowid) FROM documents").await;
     let rows = rows.unwrap();
     let rows: u64 = str::from_utf8(&rows[1..]).unwrap().trim().parse().unwrap();
-    let [acknowledged, begun] =
+    let [acknowledged, attempted] =
         [&load.acknowledged, &load.begun].map(|count| count.load(SeqCst) * ROWS_PER_COMMAND);
     let file_bytes = fs::metadata(database(blank)).unwrap().len();
     let peaks = nodes.peaks.lock().unwrap().clone();
@@ -281,7 +281,7 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     println!("{report}");
 
     assert!(report.all_agree() && report.replicas.len() == 3);
-    let is_complete = (acknowledged..=begun).contains(&rows);
+    let is_complete = (acknowledged..=attempted).contains(&rows);
     assert!(is_complete, "rows were lost or duplicated");
     assert!(acknowledged * ROW_BYTES >= size);
     assert_eq!(peaks.len(), 4, "every node was sampled");

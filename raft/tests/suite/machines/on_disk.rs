@@ -6,19 +6,19 @@ use std::{cell::RefCell, rc::Rc};
 
 /// A node's disk: the state, its applied index, and the newest results.
 #[derive(Clone, Default)]
-struct Saved {
+struct DiskState {
     store: Store,
     applied: Index,
     results: BTreeMap<Index, Bytes>,
 }
 
-type Disks = Rc<RefCell<BTreeMap<NodeId, Saved>>>;
+type Disks = Rc<RefCell<BTreeMap<NodeId, DiskState>>>;
 
 /// A store that commits three commands per transaction. A crash rolls back the open transaction.
 struct OnDisk {
     node: NodeId,
     disks: Disks,
-    open: Saved,
+    open: DiskState,
     bug: Option<DiskBug>,
     flush: Flush,
 }
@@ -89,7 +89,7 @@ impl OnDisk {
     }
 
     /// Applies `change` as one transaction.
-    fn write(&self, change: impl FnOnce(&mut Saved)) {
+    fn write(&self, change: impl FnOnce(&mut DiskState)) {
         change(self.disks.borrow_mut().entry(self.node).or_default());
     }
 }
@@ -185,16 +185,16 @@ fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
     for flush in [Flush::Immediately, Flush::Lagging] {
         let sum = OnDisk::test_with(None, flush).hold::<Raft>(0..100);
         println!("{:?}, {:?}", sum.snapshots, sum.checks);
-        let (kept, received) = sum.snapshots;
-        assert!(kept > 500 && received > 10, "{:?}", sum.snapshots);
+        let (stored, received) = sum.snapshots;
+        assert!(stored > 500 && received > 10, "{:?}", sum.snapshots);
     }
 }
 
 #[test]
 fn a_state_that_is_less_durable_than_it_reports_is_found_within_fifty_seeds() {
     let test = OnDisk::test_with(None, Flush::Pretended);
-    let found = (0..50).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 50 seeds");
+    let violation = (0..50).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 50 seeds");
     assert!(violation.detail.contains("was truncated"), "{violation}");
 }
 
@@ -219,8 +219,8 @@ fn a_state_on_disk_is_restored_from_each_snapshot_where_that_is_asked_for() {
 #[test]
 fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
     let test = OnDisk::test(Some(DiskBug::RestoreDropsAWord)).with_copies();
-    let found = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
+    let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 5 seeds");
     assert_eq!(
         violation.property, "snapshots restore the state",
         "{violation}"
@@ -230,8 +230,8 @@ fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
 #[test]
 fn responses_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
     let test = OnDisk::test(Some(DiskBug::StaleRead)).with_copies();
-    let found = (0..100).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 100 seeds");
+    let violation = (0..100).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 100 seeds");
     println!("{violation}");
     assert!(violation.detail.contains("the query `"), "{violation}");
 }
@@ -241,8 +241,8 @@ fn responses_that_lag_behind_the_state_are_found_within_a_hundred_seeds() {
 #[test]
 fn a_state_stored_apart_from_its_index_is_found_within_five_seeds() {
     let test = OnDisk::test(Some(DiskBug::IndexApart));
-    let found = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
+    let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 5 seeds");
     println!("{violation}");
     assert!(violation.property.contains("state"), "{violation}");
 }
@@ -251,8 +251,8 @@ fn a_state_stored_apart_from_its_index_is_found_within_five_seeds() {
 #[test]
 fn an_index_stored_just_after_the_state_is_found_within_twenty_seeds() {
     let test = OnDisk::test(Some(DiskBug::IndexAfterwards));
-    let found = (0..20).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 20 seeds");
+    let violation = (0..20).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 20 seeds");
     println!("{violation}");
     assert!(violation.property.contains("state"), "{violation}");
 }
@@ -261,8 +261,8 @@ fn an_index_stored_just_after_the_state_is_found_within_twenty_seeds() {
 #[test]
 fn a_wrong_result_after_a_restart_is_found_within_five_seeds() {
     let test = OnDisk::test(Some(DiskBug::OlderResult));
-    let found = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
-    let violation = found.expect("it survives 5 seeds");
+    let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
+    let violation = violation.expect("it survives 5 seeds");
     println!("{violation}");
     assert!(violation.detail.contains("`applied_result`"), "{violation}");
 }

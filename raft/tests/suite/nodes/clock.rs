@@ -48,8 +48,11 @@ async fn rf19_a_lease_is_checked_after_the_call_is_dequeued() {
     let leased = call(1, get()).await;
     assert!(matches!(leased, Answer::Done(_)), "{leased:?}");
 
-    let late = call(2, get());
+    let stale_read = call(2, get());
     tokio::time::advance(Duration::from_millis(400)).await;
-    let late = late.await;
-    assert!(matches!(late, Answer::Refused(_)), "stale: {late:?}");
+    let stale_read = stale_read.await;
+    assert!(
+        matches!(stale_read, Answer::Refused(_)),
+        "stale: {stale_read:?}"
+    );
 }

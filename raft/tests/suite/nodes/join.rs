@@ -34,19 +34,19 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
         group.is_some_and(|group| group.members.voters.iter().any(|voter| voter.node == new))
     };
     until("the new node knows that it votes", votes).await;
-    let has = |text: &'static str| {
+    let contains = |text: &'static str| {
         let slots = slots[3].clone();
         move || slots.0.lock().unwrap().values().any(|value| value == text)
     };
-    until("it has the values written before", has("a1")).await;
+    until("it has the values written before", contains("a1")).await;
 
     node.shutdown().await.unwrap();
     session.call("b2").await.unwrap();
     let node = join().await;
-    until("it has the values written meanwhile", has("b2")).await;
+    until("it has the values written meanwhile", contains("b2")).await;
 
     let operator = group.dir.operator().unwrap();
-    let removed = until_known(TIMEOUT, |left| operator.remove(NodeId(1), left)).await;
+    let removed = until_known(TIMEOUT, |remaining| operator.remove(NodeId(1), remaining)).await;
     assert!(
         matches!(removed, Ok(_) | Err(ManageError::Impossible)),
         "{removed:?}"
@@ -58,6 +58,6 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     until("it is let go", is_gone).await;
     drop(initial_members.remove(0));
     session.call("c3").await.unwrap();
-    until("it has the values written since", has("c3")).await;
+    until("it has the values written since", contains("c3")).await;
     node.shutdown().await.unwrap();
 }

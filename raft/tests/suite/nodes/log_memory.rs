@@ -17,8 +17,8 @@ async fn start(group: &Group, id: u16, slots: &Slots) -> ReplicaNode<Raft> {
     node.await.unwrap()
 }
 
-fn same(one: &Slots, other: &Slots) -> bool {
-    *one.0.lock().unwrap() == *other.0.lock().unwrap()
+fn same(first: &Slots, other: &Slots) -> bool {
+    *first.0.lock().unwrap() == *other.0.lock().unwrap()
 }
 
 async fn until_within(node: &ReplicaNode<Raft>, bytes: usize) {
@@ -33,17 +33,17 @@ async fn until_within(node: &ReplicaNode<Raft>, bytes: usize) {
 async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
-    let one = start(&group, 1, &slots[0]).await;
-    let two = start(&group, 2, &slots[1]).await;
-    one.set_log_memory(MIB);
-    two.set_log_memory(MIB);
+    let first = start(&group, 1, &slots[0]).await;
+    let second = start(&group, 2, &slots[1]).await;
+    first.set_log_memory(MIB);
+    second.set_log_memory(MIB);
     let mut session = group.session().await;
     // More than the default limit, which applies during a start. Every command has its own slot.
     for slot in 0..70 {
         session.call(vec![slot; MIB / 2]).await.unwrap();
     }
-    until_within(&one, MIB).await;
-    until_within(&two, MIB).await;
+    until_within(&first, MIB).await;
+    until_within(&second, MIB).await;
     let has_all = |slots: &Slots| slots.0.lock().unwrap().len() == 70;
     until("node 1 has applied everything", || has_all(&slots[0])).await;
 
@@ -51,9 +51,9 @@ async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
     until("node 3 has caught up", || same(&slots[0], &slots[2])).await;
     assert_eq!(three.snapshots().received, 0);
 
-    one.shutdown().await.unwrap();
+    first.shutdown().await.unwrap();
     let replayed = Slots::default();
-    let one = start(&group, 1, &replayed).await;
+    let first = start(&group, 1, &replayed).await;
     until("node 1 has replayed its log", || same(&replayed, &slots[2])).await;
-    until_within(&one, Eviction::BYTES_DEFAULT).await;
+    until_within(&first, Eviction::BYTES_DEFAULT).await;
 }

@@ -22,13 +22,13 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
         nodes.push(node.await.unwrap());
     }
     let ready = nodes[0].wait_until_ready().await.expect("it runs");
-    let led = ready.leadership.leader.expect("ready means led");
+    let leader = ready.leadership.leader.expect("ready means led");
     for node in &mut nodes {
         node.wait_until_ready().await.expect("it runs");
     }
     let mut session = group.session().await;
     let key = Bytes::from_static(b"x");
-    let mut elsewhere = 0;
+    let mut follower_reads = 0;
     for number in 0..30_u8 {
         let value = Bytes::copy_from_slice(&[number]);
         let put = Operation::Put {
@@ -40,11 +40,11 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
             let get = kv::encode(&Operation::Get { key: key.clone() });
             let read = node.handle().call(ClientId(9), Sequence(1), get);
             match read.await {
-                Answer::Done(found) => {
-                    let found = Outcome::decode(found).expect("an outcome");
-                    let newest = matches!(&found, Outcome::Value { value: v, .. } if *v == value);
-                    assert!(newest, "node {} shows {found:?}", node.id());
-                    elsewhere += u32::from(node.id() != led);
+                Answer::Done(result) => {
+                    let result = Outcome::decode(result).expect("an outcome");
+                    let newest = matches!(&result, Outcome::Value { value: v, .. } if *v == value);
+                    assert!(newest, "node {} shows {result:?}", node.id());
+                    follower_reads += u32::from(node.id() != leader);
                 }
                 // An election on a busy machine: retry with the next value.
                 Answer::Refused(_) | Answer::Unknown => {}
@@ -52,7 +52,7 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
         }
     }
     assert!(
-        elsewhere > 20,
-        "{elsewhere} reads at nodes that do not lead"
+        follower_reads > 20,
+        "{follower_reads} reads at nodes that do not lead"
     );
 }

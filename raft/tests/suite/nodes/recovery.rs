@@ -15,7 +15,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const CUSTOMER: ClientId = ClientId(77);
 
 /// Counts its commands, which reveals duplicates.
@@ -58,7 +58,7 @@ async fn start(cluster: &ClusterDir, count: usize) -> Vec<ReplicaNode<Raft>> {
 }
 
 async fn call(client: &Client, sequence: u64, body: &'static [u8]) -> u64 {
-    let (until, body) = (Instant::now() + PATIENCE, Bytes::from_static(body));
+    let (until, body) = (Instant::now() + CALL_TIMEOUT, Bytes::from_static(body));
     loop {
         let timeout = Duration::from_secs(5);
         let called = client.call(CUSTOMER, Sequence(sequence), body.clone(), timeout);
@@ -72,7 +72,7 @@ async fn call(client: &Client, sequence: u64, body: &'static [u8]) -> u64 {
 
 /// Retries the last call, whose response may have been lost, and then makes the next. Neither is
 /// executed twice.
-async fn goes_on(cluster: &ClusterDir, size: usize, done: u64) {
+async fn assert_session_continues(cluster: &ClusterDir, size: usize, done: u64) {
     let nodes = start(cluster, size).await;
     let client = cluster.client().unwrap();
     assert_eq!(call(&client, done, b"add").await, done, "it is repeated");
@@ -101,8 +101,8 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
         let members = (1..).map(NodeId).zip(places_before).collect();
         let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
         let file = directory.path().join("afar.backup");
-        let taken = operator.backup(&file, &BackupOptions::default()).await;
-        assert_eq!(Backup::verify(&file).unwrap(), taken.unwrap());
+        let backup = operator.backup(&file, &BackupOptions::default()).await;
+        assert_eq!(Backup::verify(&file).unwrap(), backup.unwrap());
         assert!(
             client
                 .backup(&file, &BackupOptions::default())
@@ -135,7 +135,7 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
                 RecoveryOptions::default(),
             )
             .unwrap();
-            goes_on(&cluster, size, 20).await;
+            assert_session_continues(&cluster, size, 20).await;
             assert!(
                 recovery::create_cluster::<Raft>(
                     Source::Backup(&backup),
@@ -158,6 +158,6 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
             RecoveryOptions::default(),
         )
         .unwrap();
-        goes_on(&cluster, 3, 30).await;
+        assert_session_continues(&cluster, 3, 30).await;
     });
 }

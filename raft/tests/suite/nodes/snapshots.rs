@@ -16,8 +16,8 @@ async fn write(session: &mut Session, count: u32) {
     }
 }
 
-fn same(one: &Slots, other: &Slots) -> bool {
-    *one.0.lock().unwrap() == *other.0.lock().unwrap()
+fn same(first: &Slots, other: &Slots) -> bool {
+    *first.0.lock().unwrap() == *other.0.lock().unwrap()
 }
 
 /// RF-8x on real nodes: the entries that a follower missed are compacted in every log. It still
@@ -26,8 +26,8 @@ fn same(one: &Slots, other: &Slots) -> bool {
 async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
-    let one = group.start(1, &slots[0]).await.unwrap();
-    let two = group.start(2, &slots[1]).await.unwrap();
+    let first = group.start(1, &slots[0]).await.unwrap();
+    let second = group.start(2, &slots[1]).await.unwrap();
     let mut session = group.session().await;
     write(&mut session, 100).await;
     // Entries that arrive during a snapshot stay in the log until the next one, so keep writing.
@@ -48,12 +48,12 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     until("node 3 has caught up", || same(&slots[0], &slots[2])).await;
     assert!(three.snapshots().received > 0, "{:?}", three.snapshots());
     until("a sender has heard that all of it arrived", || {
-        one.snapshots().sent + two.snapshots().sent > 0
+        first.snapshots().sent + second.snapshots().sent > 0
     })
     .await;
 
     // Stop another node, so that every write needs node 3.
-    one.shutdown().await.unwrap();
+    first.shutdown().await.unwrap();
     write(&mut session, 24).await;
     until("node 3 applies the later entries", || {
         same(&slots[1], &slots[2])
@@ -61,13 +61,13 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     .await;
 
     three.shutdown().await.unwrap();
-    let again = Slots::default();
-    three = group.start(3, &again).await.unwrap();
+    let fresh_state = Slots::default();
+    three = group.start(3, &fresh_state).await.unwrap();
     until("node 3 restores the received snapshot", || {
-        same(&again, &slots[1])
+        same(&fresh_state, &slots[1])
     })
     .await;
-    drop((two, three));
+    drop((second, three));
 }
 
 /// S15.
@@ -75,12 +75,12 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
 async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
     let group = Group::new();
     let slots: [Slots; 2] = Default::default();
-    let one = group.start(1, &slots[0]).await.unwrap();
-    let two = group.start(2, &slots[1]).await.unwrap();
+    let first = group.start(1, &slots[0]).await.unwrap();
+    let second = group.start(2, &slots[1]).await.unwrap();
     let mut session = group.session().await;
     write(&mut session, 60).await;
-    until("node 2 has kept a snapshot", || two.snapshots().kept > 0).await;
-    two.shutdown().await.unwrap();
+    until("node 2 has kept a snapshot", || second.snapshots().kept > 0).await;
+    second.shutdown().await.unwrap();
     let files = group.files(2, ".snapshot");
     for file in &files {
         let mut bytes = std::fs::read(file).unwrap();
@@ -90,14 +90,21 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
     }
 
     let state = Slots::default();
-    let mut two = group.start(2, &state).await.unwrap();
-    let stopped = two.wait().await.expect_err("it must not serve").to_string();
-    let named = files
+    let mut second = group.start(2, &state).await.unwrap();
+    let stopped = second
+        .wait()
+        .await
+        .expect_err("it must not serve")
+        .to_string();
+    let names_file = files
         .iter()
         .any(|file| stopped.contains(&*file.to_string_lossy()));
-    assert!(named && stopped.contains("damaged at byte"), "{stopped}");
+    assert!(
+        names_file && stopped.contains("damaged at byte"),
+        "{stopped}"
+    );
     assert!(state.0.lock().unwrap().is_empty(), "nothing was restored");
-    drop(one);
+    drop(first);
 }
 
 /// RF-85: an interrupted transfer resumes at its offset, and meanwhile no other node is elected.
@@ -113,13 +120,13 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
         };
         let group = Group::new();
         let slots: [Slots; 3] = Default::default();
-        let one = group.start_with(1, &slots[0], slow).await.unwrap();
+        let first = group.start_with(1, &slots[0], slow).await.unwrap();
         let _two = group.start_with(2, &slots[1], slow).await.unwrap();
         let mut session = group.session().await;
         for slot in 0..64 {
             session.call(vec![slot; 16 << 10]).await.unwrap();
         }
-        let term = one.progress().leadership.epoch;
+        let term = first.progress().leadership.epoch;
 
         let link = LinkControl::new(7);
         let three = group.start_with(3, &slots[2], |settings| {
@@ -151,7 +158,7 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
         .await;
         until("node 3 has caught up", || same(&slots[0], &slots[2])).await;
         assert_eq!(
-            one.progress().leadership.epoch,
+            first.progress().leadership.epoch,
             term,
             "there was no election"
         );
@@ -163,12 +170,12 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
 async fn a_snapshot_that_was_backed_up_makes_way_for_newer_ones() {
     let group = Group::new();
     let slots: [Slots; 2] = Default::default();
-    let one = group.start(1, &slots[0]).await.unwrap();
+    let first = group.start(1, &slots[0]).await.unwrap();
     let _two = group.start(2, &slots[1]).await.unwrap();
     let mut session = group.session().await;
     write(&mut session, 2).await;
     let file = group.dir.data(consensus_core::NodeId(1)).join("a.backup");
-    one.backup(&file).await.unwrap();
+    first.backup(&file).await.unwrap();
     let before = group.files(1, ".snapshot");
     assert!(!before.is_empty());
     write(&mut session, 40).await;

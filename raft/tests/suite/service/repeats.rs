@@ -3,7 +3,7 @@
 use super::*;
 
 impl Node {
-    fn leads(&mut self, term: u64) {
+    fn become_leader(&mut self, term: u64) {
         let (leader, epoch) = (Some(NodeId(1)), Epoch::of_term(term));
         self.told(Event::LeaderChanged { leader, epoch });
     }
@@ -41,7 +41,7 @@ impl Node {
 /// A leader with one command in flight, which has been called three times.
 fn slow_leader() -> (Node, Commands) {
     let mut leader = Node::new(1, Limits::default());
-    leader.leads(1);
+    leader.become_leader(1);
     let opening = leader.append(0, 0, 1, 1).expect("a new session");
     leader.committed(opening);
     leader.out.answers.clear();
@@ -72,7 +72,7 @@ fn one_entry_gives_all_repetitions_their_result() {
 #[test]
 fn a_proposal_of_an_earlier_term_takes_no_repetitions_and_fails_with_those_it_has() {
     let (mut leader, _) = slow_leader();
-    leader.leads(3);
+    leader.become_leader(3);
     assert!(leader.append(4, 1, 2, 3).is_some());
     assert_eq!(
         leader.out.answers,

@@ -21,8 +21,8 @@ pub(crate) fn timeout(node: char) -> String {
 /// The kinds of the messages sent, and the number of forced writes, while `line` was played.
 pub(crate) fn bill(transcript: &Transcript, line: &str) -> (Vec<&'static str>, usize) {
     let (mut within, mut sent, mut forced) = (false, Vec::new(), 0);
-    for happening in &transcript.happenings {
-        match &happening.what {
+    for event in &transcript.happenings {
+        match &event.what {
             What::Note(text) => within = text == line,
             What::Sent { kind, .. } if within => sent.push(*kind),
             What::Wrote { forced: true, .. } if within => forced += 1,

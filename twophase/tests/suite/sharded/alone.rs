@@ -40,7 +40,7 @@ fn a_long_state_never_holds_the_disk_for_long() {
         request: checkpoint,
     }));
     let mut crashes = Vec::new();
-    let mut room = Lsn::ZERO;
+    let mut durable_before = Lsn::ZERO;
     for step in 0..600 {
         machine.step();
         if machine.unsynced == 0 {
@@ -48,25 +48,29 @@ fn a_long_state_never_holds_the_disk_for_long() {
         }
         if step == 400 {
             assert!(machine.protocol.status()[0].records > 0, "not written");
-            room = machine.gate.durable();
+            durable_before = machine.gate.durable();
         }
         if step >= 400 && step % 50 == 0 {
             // The disk asks to reclaim space: that snapshot is rewritten, followed by a full one.
-            machine.input(Input::Reclaim(room));
+            machine.input(Input::Reclaim(durable_before));
         }
     }
-    let most = machine.unsynced_max;
-    assert!((1 << 20..=8 << 20).contains(&most), "{most} bytes at once");
+    let peak_unsynced = machine.unsynced_max;
+    assert!(
+        (1 << 20..=8 << 20).contains(&peak_unsynced),
+        "{peak_unsynced} bytes at once"
+    );
     let is_snapshot = |(_, record): &&(Lsn, Record)| record.kind() == "Snapshot";
     let pieces = machine.disk.iter().filter(is_snapshot).count();
     assert!(pieces > 30, "{pieces} pieces of snapshots");
 
-    let restored = Machine::start(&options, 2, machine.crashed()).map(|mut again| again.restored());
+    let restored =
+        Machine::start(&options, 2, machine.crashed()).map(|mut restarted| restarted.restored());
     assert!(restored == Ok(state), "another state");
     // In the middle of a snapshot, or between its last piece and the group's record.
     for disk in crashes.into_iter().step_by(11) {
-        let again = Machine::start(&options, 2, disk);
-        again.expect("each prefix is a legal state").run();
+        let restarted = Machine::start(&options, 2, disk);
+        restarted.expect("each prefix is a legal state").run();
     }
 }
 

@@ -38,15 +38,15 @@ impl Cluster {
         prepare: Option<fn(&mut Shards)>,
     ) -> Self {
         let members = Members::new((1..=3).map(NodeId)).expect("three machines");
-        let mut climate = WorldConfig::constant(DELAY, SYNC);
+        let mut config = WorldConfig::constant(DELAY, SYNC);
         // A link that has become shorter lets messages overtake.
-        climate.weather.ordered = false;
-        let mut world = World::new(seed, members, options, climate).expect("the options fit");
+        config.weather.ordered = false;
+        let mut world = World::new(seed, members, options, config).expect("the options fit");
         if let Some(prepare) = prepare {
             world.host(prepare);
         }
-        for place in 0..3 {
-            world.start(place).expect("an empty disk");
+        for node_index in 0..3 {
+            world.start(node_index).expect("an empty disk");
         }
         let mut cluster = Self {
             world,
@@ -60,9 +60,9 @@ impl Cluster {
 
     pub(super) fn step(&mut self) {
         self.world.step().expect("every property holds");
-        for (_, id, answer) in self.world.take_answers() {
-            let Answer::Done(body) = answer else {
-                panic!("call {id:?} has no result: {answer:?}");
+        for (_, id, response) in self.world.take_answers() {
+            let Answer::Done(body) = response else {
+                panic!("call {id:?} has no result: {response:?}");
             };
             let outcome = Outcome::decode(body).expect("an outcome");
             self.answers.insert(id, (self.world.now(), outcome));
@@ -76,7 +76,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn call(&mut self, place: usize, sequence: u64, operation: &Operation) -> CallId {
+    pub(super) fn call(
+        &mut self,
+        node_index: usize,
+        sequence: u64,
+        operation: &Operation,
+    ) -> CallId {
         self.calls += 1;
         let id = CallId(self.calls);
         let call = Call {
@@ -85,7 +90,9 @@ impl Cluster {
             sequence: Sequence(sequence),
             body: encode(operation),
         };
-        self.world.call(place, call).expect("every property holds");
+        self.world
+            .call(node_index, call)
+            .expect("every property holds");
         id
     }
 
@@ -111,12 +118,12 @@ impl Cluster {
     /// The machine that hosts each shard, and the transactions in doubt there.
     pub(super) fn hosts(&self) -> BTreeMap<NodeId, (usize, Vec<Transaction>)> {
         let mut hosts = BTreeMap::new();
-        for place in 0..3 {
-            let node = self.world.protocol(NodeId(place as u16 + 1));
+        for node_index in 0..3 {
+            let node = self.world.protocol(NodeId(node_index as u16 + 1));
             for shard in node.iter().flat_map(|node| node.status()) {
                 if let Some(hosted) = shard.node {
                     let in_doubt = hosted.in_doubt.into_iter().map(|(id, _)| id);
-                    hosts.insert(shard.shard, (place, in_doubt.collect()));
+                    hosts.insert(shard.shard, (node_index, in_doubt.collect()));
                 }
             }
         }

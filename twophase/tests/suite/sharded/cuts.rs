@@ -20,17 +20,17 @@ use std::{collections::BTreeMap, time::Duration};
 /// A cut that is being read.
 struct Scan {
     cut: Transaction,
-    made: Time,
+    cut_at: Time,
     /// Counts down to 1.
     shard: u16,
     after: Option<Bytes>,
-    found: BTreeMap<Bytes, Item>,
+    items: BTreeMap<Bytes, Item>,
 }
 
 /// The usual workload, in which client 0 makes cuts and scans them a few keys at a time. The result
 /// is checked as a read of all keys that began and ended with the cut.
 #[derive(Default)]
-struct Scanning {
+struct ScanWorkload {
     history: ListAppend,
     scan: Option<Scan>,
     /// Client 0 waits for a cut or a page, and not for a closing read.
@@ -38,7 +38,7 @@ struct Scanning {
     scans: u64,
 }
 
-impl Scanning {
+impl ScanWorkload {
     fn give_up(&mut self, now: Time) {
         self.scan = None;
         self.history
@@ -51,21 +51,21 @@ impl Scanning {
         };
         let items = keys
             .iter()
-            .map(|key| scan.found.remove(key).unwrap_or_default());
+            .map(|key| scan.items.remove(key).unwrap_or_default());
         let values = Outcome::Values {
             items: items.collect(),
         };
-        assert_eq!(scan.found, BTreeMap::new(), "keys that were never written");
+        assert_eq!(scan.items, BTreeMap::new(), "keys that were never written");
         self.history
-            .answered(0, scan.made, &Answer::Done(encode(&values)));
+            .answered(0, scan.cut_at, &Answer::Done(encode(&values)));
         self.scans += 1;
     }
 }
 
-impl Workload for Scanning {
-    fn next(&mut self, client: u32, now: Time, chance: &mut Chance) -> Bytes {
+impl Workload for ScanWorkload {
+    fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
         if client > 0 {
-            return self.history.next(client, now, chance);
+            return self.history.next(client, now, rng);
         }
         self.is_scanning = true;
         let Some(scan) = &self.scan else {
@@ -76,15 +76,15 @@ impl Workload for Scanning {
             cut: scan.cut,
             shard: NodeId(scan.shard),
             after: scan.after.clone(),
-            bytes: chance.below(400) as u32,
+            bytes: rng.below(400) as u32,
         })
     }
 
-    fn answered(&mut self, client: u32, now: Time, answer: &Answer) {
+    fn answered(&mut self, client: u32, now: Time, response: &Answer) {
         if client > 0 || !self.is_scanning {
-            return self.history.answered(client, now, answer);
+            return self.history.answered(client, now, response);
         }
-        let Answer::Done(body) = answer else {
+        let Answer::Done(body) = response else {
             // The request for a page is retried.
             return if self.scan.is_none() {
                 self.give_up(now)
@@ -94,16 +94,16 @@ impl Workload for Scanning {
             (Ok(Outcome::Cut { cut, shards }), None) => {
                 self.scan = Some(Scan {
                     cut,
-                    made: now,
+                    cut_at: now,
                     shard: shards as u16,
                     after: None,
-                    found: BTreeMap::new(),
+                    items: BTreeMap::new(),
                 });
             }
             (Ok(Outcome::Page { items }), Some(mut scan)) => {
                 scan.after = items.last().map(|(key, _)| key.clone());
                 scan.shard -= u16::from(items.is_empty());
-                scan.found.extend(items);
+                scan.items.extend(items);
                 match scan.shard {
                     0 => self.complete(scan),
                     _ => self.scan = Some(scan),
@@ -126,20 +126,20 @@ impl Workload for Scanning {
     }
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
-        let mut judged = self.history.judge()?;
-        judged.push(("scans", self.scans));
-        Ok(judged)
+        let mut checks = self.history.judge()?;
+        checks.push(("scans", self.scans));
+        Ok(checks)
     }
 }
 
 fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
-    let workload = Box::new(Scanning::default());
+    let workload = Box::new(ScanWorkload::default());
     run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
 }
 
 #[test]
 fn a_scan_finds_the_keys_of_one_moment_under_all_faults() {
-    let seeds = Some(seeds()).filter(|named| *named != super::SEEDS);
+    let seeds = Some(seeds()).filter(|requested| *requested != super::SEEDS);
     let (seeds, mut sum) = (seeds.unwrap_or(0..30), sim::Outcome::default());
     for seed in seeds.clone() {
         let outcome = play(seed, &|_| {});
@@ -160,8 +160,8 @@ fn a_cut_that_does_not_wait_for_transactions_is_found() {
     let plant = |options: &mut ShardOptions| {
         options.fault = Some(consensus_core::sharded::PlantedBug::CutDoesNotWait);
     };
-    let found = (0..30).find_map(|seed| play(seed, &plant).violation);
-    let property = found.map(|violation| violation.property);
+    let violation = (0..30).find_map(|seed| play(seed, &plant).violation);
+    let property = violation.map(|violation| violation.property);
     assert!(
         matches!(
             property,
@@ -187,14 +187,14 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
     let cutting = cluster.call(0, 1, &Operation::Cut {});
     cluster.pass(DELAY * 3);
     cluster.client = ClientId(2);
-    let began = cluster.world.now();
-    let paid = cluster.call(1, 1, &add(&[(&first, 1), (&second, 1)]));
-    let (answered, outcome) = cluster.answer(paid);
+    let started_at = cluster.world.now();
+    let payment = cluster.call(1, 1, &add(&[(&first, 1), (&second, 1)]));
+    let (responded_at, outcome) = cluster.answer(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     assert!(
-        answered.since(began) < DELAY * 30,
+        responded_at.since(started_at) < DELAY * 30,
         "{:?}",
-        answered.since(began)
+        responded_at.since(started_at)
     );
     let (_, Outcome::Cut { cut, shards: 3 }) = cluster.answer(cutting) else {
         panic!("no cut of three shards");
@@ -232,11 +232,11 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
         .find(|key| shard_of(key, 3) != coordinator);
     let other = other.expect("there are three shards");
     cluster.client = ClientId(2);
-    let began = cluster.world.now();
-    let paid = cluster.call((host + 1) % 3, 1, &add(&[(&other, 1)]));
-    let (answered, outcome) = cluster.answer(paid);
+    let started_at = cluster.world.now();
+    let payment = cluster.call((host + 1) % 3, 1, &add(&[(&other, 1)]));
+    let (responded_at, outcome) = cluster.answer(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-    let (waited, timeout) = (answered.since(began), Limits::default().timeout);
+    let (waited, timeout) = (responded_at.since(started_at), Limits::default().timeout);
     assert!(timeout / 4 < waited && waited < timeout, "{waited:?}");
 }
 
@@ -251,11 +251,11 @@ fn a_long_page_is_not_asked_for_again_while_it_may_be_in_flight() {
         };
         cluster.pass(Duration::from_secs(1));
         let (host, _) = cluster.hosts()[&NodeId(1)];
-        let asker = (host + 1) % 3;
-        let [from, to] = [asker, host].map(|place| NodeId(place as u16 + 1));
+        let gateway = (host + 1) % 3;
+        let [from, to] = [gateway, host].map(|node_index| NodeId(node_index as u16 + 1));
         cluster.world.distance(from, to, delay);
         let before = cluster.world.sent_of("Ask");
-        let page = cluster.call(asker, 2, &scan(cut, 1));
+        let page = cluster.call(gateway, 2, &scan(cut, 1));
         cluster.answer(page);
         cluster.world.sent_of("Ask") - before
     };

@@ -75,11 +75,15 @@ impl Load {
     }
 
     fn call(&mut self, operation: &Operation) -> Outcome {
-        let is_up = |place: &usize| self.cluster.world.is_running(NodeId(*place as u16 + 1));
-        let place = (0..3).find(is_up).expect("a machine is up");
+        let is_up = |node_index: &usize| {
+            self.cluster
+                .world
+                .is_running(NodeId(*node_index as u16 + 1))
+        };
+        let node_index = (0..3).find(is_up).expect("a machine is up");
         self.sequence += 1;
         self.sent += encode(operation).len();
-        let call = self.cluster.call(place, self.sequence, operation);
+        let call = self.cluster.call(node_index, self.sequence, operation);
         self.cluster.answer(call).1
     }
 
@@ -95,16 +99,16 @@ impl Load {
                 let steps = vec![Step::Put { key, value }];
                 let outcome = self.call(&Operation::Transact { steps });
                 assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-                (0..3).for_each(|place| self.account(place));
+                (0..3).for_each(|node_index| self.account(node_index));
                 check(self);
             }
         }
     }
 
     /// Counts a machine's new records, and repeats a reclaim request until it is fulfilled.
-    fn account(&mut self, place: usize) {
-        let (world, disk) = (&mut self.cluster.world, &mut self.disks[place]);
-        let records = || world.records(NodeId(place as u16 + 1));
+    fn account(&mut self, node_index: usize) {
+        let (world, disk) = (&mut self.cluster.world, &mut self.disks[node_index]);
+        let records = || world.records(NodeId(node_index as u16 + 1));
         let counted = disk.retained.back().map(|(lsn, _)| *lsn);
         for (lsn, record, _) in records().filter(|(lsn, ..)| Some(*lsn) > counted) {
             let mut bytes = Vec::new();
@@ -120,7 +124,9 @@ impl Load {
         }
         if let Some(before) = disk.reclaim {
             let input = Input::Reclaim(before);
-            world.input(place, input).expect("every property holds");
+            world
+                .input(node_index, input)
+                .expect("every property holds");
         }
     }
 
@@ -211,12 +217,20 @@ fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
     load.cluster.world.crash(0, None);
     load.cluster.world.start(1).expect("its disk is intact");
     load.assert_values();
-    assert!(load.cluster.hosts().values().all(|(place, _)| *place == 2));
+    assert!(
+        load.cluster
+            .hosts()
+            .values()
+            .all(|(node_index, _)| *node_index == 2)
+    );
 
     // Every machine recovers from its own truncated log.
-    (1..3).for_each(|place| assert!(load.cluster.world.crash(place, None)));
-    for place in 0..3 {
-        load.cluster.world.start(place).expect("its disk is intact");
+    (1..3).for_each(|node_index| assert!(load.cluster.world.crash(node_index, None)));
+    for node_index in 0..3 {
+        load.cluster
+            .world
+            .start(node_index)
+            .expect("its disk is intact");
     }
     load.assert_values();
 }
@@ -257,9 +271,9 @@ fn commits_do_not_wait_for_a_checkpoint() {
     for key in keys.cycle().take(4 * KEYS) {
         let value = Bytes::from(vec![load.sequence as u8; 1 << 20]);
         load.values.insert(key.clone(), value.clone());
-        let (steps, began) = (vec![Step::Put { key, value }], load.cluster.world.now());
+        let (steps, started_at) = (vec![Step::Put { key, value }], load.cluster.world.now());
         load.call(&Operation::Transact { steps });
-        latencies.push(load.cluster.world.now().since(began));
+        latencies.push(load.cluster.world.now().since(started_at));
     }
     latencies.sort();
     assert!(
@@ -267,12 +281,12 @@ fn commits_do_not_wait_for_a_checkpoint() {
         "{latencies:?}"
     );
 
-    let (place, _) = load.cluster.hosts()[&NodeId(1)];
-    let host = load.cluster.world.protocol(NodeId(place as u16 + 1));
+    let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
+    let host = load.cluster.world.protocol(NodeId(node_index as u16 + 1));
     let status = host.expect("it is up").status().remove(0).node;
     let uncovered = status.expect("it is the host").uncovered;
     assert!(uncovered < 2 * KEYS, "no checkpoint was logged");
-    load.cluster.world.crash(place, None);
+    load.cluster.world.crash(node_index, None);
     load.assert_values();
 }
 
@@ -297,10 +311,13 @@ fn a_host_may_fail_during_a_background_checkpoint() {
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         // A checkpoint begins after 64 commits and lasts for about eight.
         if number % 67 == 66 {
-            let (place, _) = load.cluster.hosts()[&NodeId(1)];
-            load.cluster.world.crash(place, None);
+            let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
+            load.cluster.world.crash(node_index, None);
             load.cluster.pass(Duration::from_secs(2));
-            load.cluster.world.start(place).expect("its disk is intact");
+            load.cluster
+                .world
+                .start(node_index)
+                .expect("its disk is intact");
             load.cluster.pass(Duration::from_secs(1));
         }
     }

@@ -14,13 +14,13 @@ type Timer = <Shards as Protocol>::Timer;
 
 /// The machine's output.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct MachineOutput {
     pub(super) messages: Vec<(NodeId, Message)>,
     pub(super) events: Vec<Event>,
     released: Lsn,
 }
 
-impl Outlet<Message, Event> for Told {
+impl Outlet<Message, Event> for MachineOutput {
     fn message(&mut self, to: NodeId, message: Message) {
         self.messages.push((to, message));
     }
@@ -37,7 +37,7 @@ pub(super) struct Machine {
     pub(super) protocol: Shards,
     effects: Effects<Shards>,
     pub(super) gate: Gate,
-    pub(super) told: Told,
+    pub(super) told: MachineOutput,
     pub(super) now: Time,
     timers: BTreeMap<Timer, Time>,
     pub(super) disk: Vec<(Lsn, Record)>,
@@ -72,7 +72,7 @@ impl Machine {
             protocol: Shards::recover(config, Boot(boot), disk.iter().cloned())?,
             effects: Effects::new(last),
             gate: Gate::new(last),
-            told: Told::default(),
+            told: MachineOutput::default(),
             now: Time::ZERO,
             timers: BTreeMap::new(),
             disk,
@@ -101,8 +101,9 @@ impl Machine {
             match range {
                 // Staggered, so that machines do not campaign simultaneously.
                 Some(range) => {
-                    let later = (*range.end() - *range.start()) / 4 * u32::from(self.node.0 - 1);
-                    self.timers.insert(timer, self.now + *range.start() + later)
+                    let stagger = (*range.end() - *range.start()) / 4 * u32::from(self.node.0 - 1);
+                    self.timers
+                        .insert(timer, self.now + *range.start() + stagger)
                 }
                 None => self.timers.remove(&timer),
             };
@@ -128,10 +129,12 @@ impl Machine {
 
     /// Lets the next timer expire.
     pub(super) fn expire(&mut self) {
-        let next = self.timers.iter().min_by_key(|(_, at)| **at);
-        let (timer, at) = next.map(|(timer, at)| (*timer, *at)).expect("a timer");
+        let next = self.timers.iter().min_by_key(|(_, deadline)| **deadline);
+        let (timer, deadline) = next
+            .map(|(timer, deadline)| (*timer, *deadline))
+            .expect("a timer");
         self.timers.remove(&timer);
-        self.now = self.now.max(at);
+        self.now = self.now.max(deadline);
         self.input(Input::Timer(timer));
     }
 
@@ -146,14 +149,14 @@ impl Machine {
     }
 
     /// Steps until an event responds to the query.
-    fn until<T>(&mut self, what: &str, is: impl Fn(&Event) -> Option<T>) -> T {
+    fn until<T>(&mut self, description: &str, extract: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..10_000 {
-            if let Some(found) = mem::take(&mut self.told.events).iter().find_map(&is) {
-                return found;
+            if let Some(value) = mem::take(&mut self.told.events).iter().find_map(&extract) {
+                return value;
             }
             self.step();
         }
-        panic!("never {what}");
+        panic!("never {description}");
     }
 
     pub(super) fn run(&mut self) -> Boot {
@@ -177,7 +180,7 @@ impl Machine {
     pub(super) fn crashed(&self) -> Vec<(Lsn, Record)> {
         let durable = self.told.released..=self.gate.durable();
         let records = self.disk.iter();
-        let kept = records.filter(|(lsn, _)| durable.contains(lsn));
-        kept.cloned().collect()
+        let retained = records.filter(|(lsn, _)| durable.contains(lsn));
+        retained.cloned().collect()
     }
 }

@@ -14,15 +14,15 @@ use consensus_core::{
 use std::time::Duration;
 
 /// How much later a message over the long link arrives: a whole transaction fits in between.
-const LONG: Duration = Duration::from_millis(40);
+const SLOW_LINK_DELAY: Duration = Duration::from_millis(40);
 
 /// A cluster in which each machine leads one shard, and the machines in the order of the shards.
-fn led_apart(options: &ShardOptions) -> (Cluster, [usize; 3]) {
+fn cluster_with_spread_leaders(options: &ShardOptions) -> (Cluster, [usize; 3]) {
     for seed in 0.. {
         let cluster = Cluster::new(seed, options.clone(), Duration::from_secs(2));
         let hosts = cluster.hosts();
-        let places: Vec<usize> = hosts.values().map(|(place, _)| *place).collect();
-        if let [first, second, third] = places[..]
+        let node_indexes: Vec<usize> = hosts.values().map(|(node_index, _)| *node_index).collect();
+        if let [first, second, third] = node_indexes[..]
             && first != second
             && second != third
             && third != first
@@ -33,18 +33,20 @@ fn led_apart(options: &ShardOptions) -> (Cluster, [usize; 3]) {
     unreachable!("some seed spreads the leaders")
 }
 
-const fn node(place: usize) -> NodeId {
-    NodeId(place as u16 + 1)
+const fn node(node_index: usize) -> NodeId {
+    NodeId(node_index as u16 + 1)
 }
 
 /// A read whose query reaches one shard before a transfer, and the other after it.
 fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
-    let (mut cluster, [first, second, reader]) = led_apart(options);
+    let (mut cluster, [first, second, reader]) = cluster_with_spread_leaders(options);
     let [from, to, _] = keys();
-    let paid = cluster.call(first, 1, &add(&[(&from, 10), (&to, 10)]));
-    cluster.answer(paid);
+    let payment = cluster.call(first, 1, &add(&[(&from, 10), (&to, 10)]));
+    cluster.answer(payment);
     cluster.pass(DELAY * 50);
-    cluster.world.distance(node(reader), node(second), LONG);
+    cluster
+        .world
+        .distance(node(reader), node(second), SLOW_LINK_DELAY);
     let keys = vec![from.clone(), to.clone()];
     let read = cluster.call(reader, 1, &Operation::Read { keys });
     cluster.pass(DELAY * 5);
@@ -62,7 +64,8 @@ fn a_read_around_a_transfer_sees_all_of_it() {
 /// versions.
 #[test]
 fn a_read_completes_while_others_write_without_a_pause() {
-    let (mut cluster, [first, second, reader]) = led_apart(&ShardOptions::default());
+    let (mut cluster, [first, second, reader]) =
+        cluster_with_spread_leaders(&ShardOptions::default());
     let keys = keys();
     let read = cluster.call(
         reader,
@@ -84,12 +87,12 @@ fn a_read_completes_while_others_write_without_a_pause() {
         .collect();
     while !cluster.answers.contains_key(&read) {
         assert!(cluster.world.now() < limit, "the read starves");
-        for (client, place, sequence, call) in &mut writers {
+        for (client, node_index, sequence, call) in &mut writers {
             if call.is_none_or(|call| cluster.answers.contains_key(&call)) {
                 *sequence += 1;
                 cluster.client = *client;
                 let changed = &keys[*sequence as usize % 3];
-                *call = Some(cluster.call(*place, *sequence, &add(&[(changed, 1)])));
+                *call = Some(cluster.call(*node_index, *sequence, &add(&[(changed, 1)])));
             }
         }
         cluster.step();
@@ -107,8 +110,8 @@ fn a_value_that_no_client_could_read_is_rejected() {
             value,
         }],
     };
-    let most = vec![b'x'; (7 << 20) - 64];
-    let written = cluster.call(0, 1, &append(most.into()));
+    let largest_value = vec![b'x'; (7 << 20) - 64];
+    let written = cluster.call(0, 1, &append(largest_value.into()));
     assert!(matches!(
         cluster.answer(written).1,
         Outcome::Committed { .. }
@@ -180,13 +183,18 @@ fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
 /// Queries are retransmitted before the first response can arrive.
 #[test]
 fn a_long_link_delays_a_read_and_does_not_prevent_it() {
-    let (mut cluster, [first, second, reader]) = led_apart(&ShardOptions::default());
+    let (mut cluster, [first, second, reader]) =
+        cluster_with_spread_leaders(&ShardOptions::default());
     let [from, to, _] = keys();
-    let paid = cluster.call(first, 1, &add(&[(&from, 1), (&to, 2)]));
-    cluster.answer(paid);
-    for place in [first, second] {
-        cluster.world.distance(node(reader), node(place), LONG * 2);
-        cluster.world.distance(node(place), node(reader), LONG * 2);
+    let payment = cluster.call(first, 1, &add(&[(&from, 1), (&to, 2)]));
+    cluster.answer(payment);
+    for node_index in [first, second] {
+        cluster
+            .world
+            .distance(node(reader), node(node_index), SLOW_LINK_DELAY * 2);
+        cluster
+            .world
+            .distance(node(node_index), node(reader), SLOW_LINK_DELAY * 2);
     }
     let keys = vec![from, to];
     let read = cluster.call(reader, 1, &Operation::Read { keys });
@@ -196,9 +204,13 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
 /// The client's machine retransmits before the first response can arrive.
 #[test]
 fn a_write_without_a_session_is_executed_once_over_a_long_link() {
-    let (mut cluster, [first, _, caller]) = led_apart(&ShardOptions::default());
-    cluster.world.distance(node(caller), node(first), LONG * 3);
-    cluster.world.distance(node(first), node(caller), LONG * 3);
+    let (mut cluster, [first, _, caller]) = cluster_with_spread_leaders(&ShardOptions::default());
+    cluster
+        .world
+        .distance(node(caller), node(first), SLOW_LINK_DELAY * 3);
+    cluster
+        .world
+        .distance(node(first), node(caller), SLOW_LINK_DELAY * 3);
     let [key, ..] = keys();
     cluster.client = ClientId(0);
     for total in [10, 20] {
@@ -215,41 +227,47 @@ fn a_write_without_a_session_is_executed_once_over_a_long_link() {
 /// The leaders of two shards do not reach each other, in one direction or in both, and the third machine reaches both.
 /// `cuts`: from which of the two to which.
 fn transact_around_a_cut(cuts: &[(usize, usize)]) {
-    let (mut cluster, [first, second, _]) = led_apart(&ShardOptions::default());
+    let (mut cluster, [first, second, _]) = cluster_with_spread_leaders(&ShardOptions::default());
     let leaders = cluster.hosts();
-    let apart = [first, second].map(node);
+    let remote_nodes = [first, second].map(node);
     for (from, to) in cuts {
-        cluster.world.cut(apart[*from], apart[*to]);
+        cluster.world.cut(remote_nodes[*from], remote_nodes[*to]);
     }
     cluster.pass(Duration::from_secs(1));
-    let [one, other, _] = keys();
-    let operation = add(&[(&one, 1), (&other, 1)]);
-    let took = |cluster: &mut Cluster, place, sequence| {
-        let began = cluster.world.now();
-        let call = cluster.call(place, sequence, &operation);
-        let (ended, outcome) = cluster.answer(call);
+    let [key, other, _] = keys();
+    let operation = add(&[(&key, 1), (&other, 1)]);
+    let latency_of = |cluster: &mut Cluster, node_index, sequence| {
+        let started_at = cluster.world.now();
+        let call = cluster.call(node_index, sequence, &operation);
+        let (ended_at, outcome) = cluster.answer(call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-        ended.since(began)
+        ended_at.since(started_at)
     };
-    let found = took(&mut cluster, first, 1);
-    assert!(found < Duration::from_secs(2), "took {found:?}");
+    let cold_latency = latency_of(&mut cluster, first, 1);
+    assert!(
+        cold_latency < Duration::from_secs(2),
+        "took {cold_latency:?}"
+    );
     for sequence in 2..10 {
-        let place = [first, second][sequence as usize % 2];
-        let known = took(&mut cluster, place, sequence);
-        assert!(known < DELAY * 30, "took {known:?} by the known way");
+        let node_index = [first, second][sequence as usize % 2];
+        let warm_latency = latency_of(&mut cluster, node_index, sequence);
+        assert!(
+            warm_latency < DELAY * 30,
+            "took {warm_latency:?} by the known way"
+        );
         cluster.pass(Duration::from_millis(sequence * 100));
     }
     assert_eq!(cluster.hosts(), leaders, "no election did it");
     for (from, to) in cuts {
-        cluster.world.mend(apart[*from], apart[*to]);
+        cluster.world.mend(remote_nodes[*from], remote_nodes[*to]);
     }
     cluster.pass(Duration::from_secs(1));
-    took(&mut cluster, first, 10);
+    latency_of(&mut cluster, first, 10);
     cluster.pass(Duration::from_secs(11));
-    let questions = cluster.world.sent_of("Ask");
-    took(&mut cluster, second, 11);
-    let questions = cluster.world.sent_of("Ask") - questions;
-    assert_eq!(questions, 1, "relays are no longer needed");
+    let request_count = cluster.world.sent_of("Ask");
+    latency_of(&mut cluster, second, 11);
+    let request_count = cluster.world.sent_of("Ask") - request_count;
+    assert_eq!(request_count, 1, "relays are no longer needed");
 }
 
 #[test]
@@ -267,10 +285,10 @@ fn a_link_that_is_cut_in_one_direction_is_bypassed_too() {
 /// third shard coordinates both, and their requests reach the two shards in opposite order. Returns
 /// how many committed.
 fn write_skew(options: &ShardOptions) -> usize {
-    let (mut cluster, [first, second, third]) = led_apart(options);
-    let [one, other, _] = keys();
+    let (mut cluster, [first, second, third]) = cluster_with_spread_leaders(options);
+    let [key, other, _] = keys();
     // A key that was never written has the version that a read returns.
-    let keys = vec![one.clone(), other.clone()];
+    let keys = vec![key.clone(), other.clone()];
     let read = cluster.call(third, 1, &Operation::Read { keys });
     let (_, Outcome::Values { items }) = cluster.answer(read) else {
         panic!("no values");
@@ -279,7 +297,7 @@ fn write_skew(options: &ShardOptions) -> usize {
         .map(|number| Bytes::from(format!("coordinated {number}")))
         .filter(|key| shard_of(key, 3) == NodeId(3));
     let mut transact = |expected: usize| {
-        let keys = [&one, &other];
+        let keys = [&key, &other];
         let add = |key| Step::Add { key, amount: 1 };
         Operation::Transact {
             steps: vec![
@@ -292,10 +310,16 @@ fn write_skew(options: &ShardOptions) -> usize {
             ],
         }
     };
-    let calls = [(0, second), (1, first)].map(|(expected, late)| {
-        for place in [first, second] {
-            let more = if place == late { LONG } else { Duration::ZERO };
-            cluster.world.distance(node(third), node(place), more);
+    let calls = [(0, second), (1, first)].map(|(expected, slow_node)| {
+        for node_index in [first, second] {
+            let extra_delay = if node_index == slow_node {
+                SLOW_LINK_DELAY
+            } else {
+                Duration::ZERO
+            };
+            cluster
+                .world
+                .distance(node(third), node(node_index), extra_delay);
         }
         cluster.client = ClientId(2 + expected as u128);
         let call = cluster.call(third, 1, &transact(expected));
@@ -317,7 +341,7 @@ mod planted {
     use super::*;
     use consensus_core::sharded::PlantedBug;
 
-    fn with(bug: PlantedBug) -> ShardOptions {
+    fn with_bug(bug: PlantedBug) -> ShardOptions {
         ShardOptions {
             fault: Some(bug),
             ..ShardOptions::default()
@@ -326,13 +350,13 @@ mod planted {
 
     #[test]
     fn a_read_that_takes_its_keys_once_is_found() {
-        let found = read_around_a_transfer(&with(PlantedBug::ReadOnce));
-        assert_eq!(found, [10, 13], "half a transfer");
+        let balances = read_around_a_transfer(&with_bug(PlantedBug::ReadOnce));
+        assert_eq!(balances, [10, 13], "half a transfer");
     }
 
     #[test]
     fn a_shard_that_is_only_read_and_unlocks_early_is_found() {
-        assert_eq!(write_skew(&with(PlantedBug::ReadersUnlockEarly)), 2);
+        assert_eq!(write_skew(&with_bug(PlantedBug::ReadersUnlockEarly)), 2);
     }
 }
 
@@ -346,7 +370,7 @@ fn transactions_in_opposite_orders_commit_under_every_lock_policy() {
     ] {
         let mut options = ShardOptions::default();
         options.store.policy = policy;
-        let (mut cluster, [first, second, _]) = led_apart(&options);
+        let (mut cluster, [first, second, _]) = cluster_with_spread_leaders(&options);
         let [one, other, _] = keys();
         let forward = cluster.call(first, 1, &add(&[(&one, 1), (&other, 1)]));
         cluster.client = ClientId(2);

@@ -26,7 +26,7 @@ struct Network {
     machines: BTreeMap<NodeId, Machine>,
     now: Time,
     /// By arrival: from, to, and the message.
-    flights: BTreeMap<(Time, usize), (NodeId, NodeId, Message)>,
+    in_flight: BTreeMap<(Time, usize), (NodeId, NodeId, Message)>,
     sent: usize,
     /// When each slow link becomes idle.
     free: BTreeMap<(NodeId, NodeId), Time>,
@@ -68,9 +68,9 @@ impl Network {
                 }
             }
         }
-        let arrives = if from == to { leaves } else { leaves + DELAY };
-        let flight = (from, to, message);
-        self.flights.insert((arrives, self.sent), flight);
+        let arrives_at = if from == to { leaves } else { leaves + DELAY };
+        let envelope = (from, to, message);
+        self.in_flight.insert((arrives_at, self.sent), envelope);
     }
 
     /// Lets the next message arrive, or the next timer expire.
@@ -83,15 +83,18 @@ impl Network {
                 self.send(from, to, message);
             }
         }
-        let timers = self.machines.iter().map(|(node, it)| (it.next(), *node));
+        let timers = self
+            .machines
+            .iter()
+            .map(|(node, machine)| (machine.next(), *node));
         let (expires, node) = timers.min().expect("a machine runs");
-        let arrives = self.flights.first_key_value().map(|((at, _), _)| *at);
-        if arrives.is_some_and(|at| at <= expires)
-            && let Some(((at, _), (from, to, message))) = self.flights.pop_first()
+        let arrives_at = self.in_flight.first_key_value().map(|((time, _), _)| *time);
+        if arrives_at.is_some_and(|time| time <= expires)
+            && let Some(((time, _), (from, to, message))) = self.in_flight.pop_first()
         {
-            self.now = at;
+            self.now = time;
             if let Some(machine) = self.machines.get_mut(&to) {
-                machine.now = at;
+                machine.now = time;
                 machine.input(Input::Receive { from, message });
             }
         } else {
@@ -142,9 +145,10 @@ fn catch_up(is_lossy: bool) -> Vec<(u64, usize)> {
     network.write(STATE);
     network.pass(Duration::from_secs(2));
     network.start(3);
-    let has = |network: &Network| network.machines[&NodeId(3)].protocol.status()[0].records > 0;
+    let has_caught_up =
+        |network: &Network| network.machines[&NodeId(3)].protocol.status()[0].records > 0;
     let limit = network.now + BYTE * STATE as u32 * 3 / 2;
-    while !has(&network) {
+    while !has_caught_up(&network) {
         assert!(network.now < limit, "too late: {:?}", network.parts);
         network.step();
     }
@@ -156,14 +160,24 @@ fn catch_up(is_lossy: bool) -> Vec<(u64, usize)> {
 #[test]
 fn a_snapshot_arrives_over_a_slow_link() {
     let parts = catch_up(false);
-    let ends = parts.iter().map(|(at, bytes)| at + *bytes as u64);
-    let begins = parts.iter().skip(1).map(|(at, _)| *at);
-    assert!(ends.zip(begins).all(|(end, next)| end == next), "{parts:?}");
+    let end_offsets = parts.iter().map(|(offset, bytes)| offset + *bytes as u64);
+    let start_offsets = parts.iter().skip(1).map(|(offset, _)| *offset);
+    assert!(
+        end_offsets
+            .zip(start_offsets)
+            .all(|(end, next)| end == next),
+        "{parts:?}"
+    );
 }
 
 #[test]
 fn a_part_of_a_snapshot_that_is_lost_is_sent_again() {
     let parts = catch_up(true);
-    let copies = |place: usize| parts.iter().filter(|(at, _)| *at == parts[place].0).count();
+    let copies = |position: usize| {
+        parts
+            .iter()
+            .filter(|(offset, _)| *offset == parts[position].0)
+            .count()
+    };
     assert_eq!((copies(0), copies(1), copies(3)), (1, 2, 1), "{parts:?}");
 }

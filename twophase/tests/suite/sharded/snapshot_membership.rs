@@ -30,7 +30,10 @@ fn pass(
             }
         }
         for node in timely {
-            while let Some((_, timer)) = cluster[*node].next_timer().filter(|(at, _)| *at <= due) {
+            while let Some((_, timer)) = cluster[*node]
+                .next_timer()
+                .filter(|(deadline, _)| *deadline <= due)
+            {
                 cluster.expire(*node, timer);
             }
         }
@@ -76,7 +79,7 @@ fn violations(prepare: fn(&mut Shards)) -> BTreeSet<&'static str> {
         prepare(&mut node.protocol);
         cluster.start(id, node);
     }
-    let is = |message: &Message, kind: &str| format!("{message:?}").contains(kind);
+    let is_kind = |message: &Message, kind: &str| format!("{message:?}").contains(kind);
 
     // Machine 1 leads; 3 is cut off and falls behind.
     pass(&mut cluster, 400, &[1], |from, to, _| from != 3 && to != 3);
@@ -84,13 +87,13 @@ fn violations(prepare: fn(&mut Shards)) -> BTreeSet<&'static str> {
     remove(&mut cluster, 1, 4);
     reclaim(&mut cluster, 1);
     pass(&mut cluster, 250, &[1], |_, _, message| {
-        !is(message, " Membership \"")
+        !is_kind(message, " Membership \"")
     });
     let base = cluster[3].protocol.status()[0].group.base;
     assert!(base.0 > 0, "machine 3 has not received the snapshot");
     // Machine 2 is elected while 1 is cut off, so 4 is never removed.
     pass(&mut cluster, 400, &[2, 3, 4], |from, to, message| {
-        from != 1 && to != 1 && (from == 2 || !is(message, "RequestVote"))
+        from != 1 && to != 1 && (from == 2 || !is_kind(message, "RequestVote"))
     });
     pass(&mut cluster, 2000, &[1, 2, 3, 4], |_, _, _| true);
     // The network splits into {1, 3} and {2, 4}. With a wrong membership at 3, both sides commit.
@@ -99,7 +102,7 @@ fn violations(prepare: fn(&mut Shards)) -> BTreeSet<&'static str> {
         from % 2 == to % 2
     });
     pass(&mut cluster, 2000, &[1, 2, 3, 4], |from, to, message| {
-        from % 2 == to % 2 && (from != 1 || !is(message, "RequestVote"))
+        from % 2 == to % 2 && (from != 1 || !is_kind(message, "RequestVote"))
     });
     let violations = cluster.violations.into_iter().flatten();
     violations.map(|violation| violation.property).collect()

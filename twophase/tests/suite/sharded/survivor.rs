@@ -40,7 +40,7 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
     let [first, second] = [1, 2].map(|shard| hosts[&NodeId(shard)].0);
     assert_ne!(first, second, "the leaders are spread");
     let survivor = 3 - first - second;
-    let id = |place: usize| NodeId(place as u16 + 1);
+    let id = |node_index: usize| NodeId(node_index as u16 + 1);
     commit(
         &mut cluster,
         1,
@@ -75,14 +75,17 @@ fn one_disk_may_hold_half_a_transaction_that_it_can_neither_complete_nor_undo() 
     let mut disk = Vec::new();
     let records = cluster.world.records(id(survivor));
     records.for_each(|(_, record, _)| record.encode(&mut disk));
-    let holds = |value: &str| {
+    let is_on_disk = |value: &str| {
         disk.windows(value.len())
             .any(|bytes| bytes == value.as_bytes())
     };
-    assert!(holds("new value of a") && holds("old value of b"));
+    assert!(is_on_disk("new value of a") && is_on_disk("old value of b"));
     assert!(
-        !holds("new value of b"),
+        !is_on_disk("new value of b"),
         "it could complete the transaction"
     );
-    assert!(!holds("old value of a"), "it could undo the transaction");
+    assert!(
+        !is_on_disk("old value of a"),
+        "it could undo the transaction"
+    );
 }

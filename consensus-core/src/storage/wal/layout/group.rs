@@ -24,12 +24,12 @@ const LARGE: usize = 32 << 10;
 
 /// The records of a large append.
 #[derive(Debug)]
-struct Large {
+struct LargeAppend {
     buffer: Vec<u8>,
     splices: Splices,
 }
 
-impl Large {
+impl LargeAppend {
     const fn bytes(&self) -> usize {
         self.buffer.len() + self.splices.bytes()
     }
@@ -45,7 +45,7 @@ pub(in super::super) struct GroupBuffer {
     /// Everything except large appends, plus the padding once the write group is finished.
     bytes: Vec<u8>,
     /// Large appends, each with the offset in `bytes` at which it is inserted.
-    large: Vec<(usize, Large)>,
+    large: Vec<(usize, LargeAppend)>,
     /// Large buffers whose small content was copied. They are recycled, or the next large append
     /// would need a new allocation.
     copied: Vec<Vec<u8>>,
@@ -59,20 +59,21 @@ pub(in super::super) struct GroupBuffer {
 #[derive(Debug)]
 pub(in super::super) struct Finished<'a> {
     bytes: &'a [u8],
-    large: &'a [(usize, Large)],
+    large: &'a [(usize, LargeAppend)],
     pub(in super::super) chain: u32,
 }
 
 impl Finished<'_> {
     /// The write group's bytes as consecutive slices.
     pub(in super::super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        let begins = core::iter::once(0).chain(self.large.iter().map(|(at, _)| *at));
-        let ends = self.large.iter().map(|(at, _)| *at);
-        let inline = begins.zip(ends.chain([self.bytes.len()]));
+        let start_offsets =
+            core::iter::once(0).chain(self.large.iter().map(|(position, _)| *position));
+        let end_offsets = self.large.iter().map(|(position, _)| *position);
+        let inline = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
         let inline = inline.map(|(begin, end)| &self.bytes[begin..end]);
         let large = self.large.iter().map(|(_, large)| Some(large));
         inline.zip(large.chain([None])).flat_map(|(inline, large)| {
-            core::iter::once(inline).chain(large.into_iter().flat_map(Large::pieces))
+            core::iter::once(inline).chain(large.into_iter().flat_map(LargeAppend::pieces))
         })
     }
 
@@ -130,7 +131,7 @@ impl GroupBuffer {
         } else {
             let buffer = append.bytes;
             self.large
-                .push((self.bytes.len(), Large { buffer, splices }));
+                .push((self.bytes.len(), LargeAppend { buffer, splices }));
         }
         self.inline = self.bytes.len();
     }
@@ -170,20 +171,20 @@ impl GroupBuffer {
         self.bytes.truncate(self.inline);
         let mut tail = start(seed, offset, sequence);
         let mut large = self.large.iter().peekable();
-        let mut at = GROUP_FIXED + SEAL_ENTRY * self.sealed as usize;
-        while at < self.inline {
-            let mut end = at + FRAME_FIXED + u32_at(&self.bytes, at + 4) as usize;
+        let mut position = GROUP_FIXED + SEAL_ENTRY * self.sealed as usize;
+        while position < self.inline {
+            let mut end = position + FRAME_FIXED + u32_at(&self.bytes, position + 4) as usize;
             // The body of a large frame is not in `bytes`: it follows the frame's inline part.
-            let body = large.next_if(|(place, _)| *place <= end);
-            if let Some((place, _)) = body {
-                end = *place;
+            let body = large.next_if(|(body_offset, _)| *body_offset <= end);
+            if let Some((body_offset, _)) = body {
+                end = *body_offset;
             }
-            tail = crc32c::crc32c_append(tail, &self.bytes[at + 4..end]);
+            tail = crc32c::crc32c_append(tail, &self.bytes[position + 4..end]);
             if let Some((_, body)) = body {
                 tail = body.pieces().fold(tail, crc32c::crc32c_append);
             }
-            self.bytes[at..at + 4].copy_from_slice(&tail.to_le_bytes());
-            at = end;
+            self.bytes[position..position + 4].copy_from_slice(&tail.to_le_bytes());
+            position = end;
         }
         self.bytes[4..8].copy_from_slice(&GROUP_MAGIC.to_le_bytes());
         self.bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
@@ -309,30 +310,33 @@ impl GroupHeader {
         let group = &segment[offset as usize..];
         let length = self.length as usize;
         let mut tail = self.start;
-        let mut at = self.head;
+        let mut position = self.head;
         for _ in 0..self.frames {
-            if length - at < FRAME_FIXED {
+            if length - position < FRAME_FIXED {
                 return Err(Flaw::Content("a group has fewer frames than it says"));
             }
-            if group.len() < at + FRAME_FIXED {
+            if group.len() < position + FRAME_FIXED {
                 return Err(Flaw::Bytes("the file ends in a frame"));
             }
-            let body = u32_at(group, at + 4) as usize;
-            if body > length - at - FRAME_FIXED {
+            let body = u32_at(group, position + 4) as usize;
+            if body > length - position - FRAME_FIXED {
                 return Err(Flaw::Bytes("a frame is longer than its group"));
             }
-            let end = at + FRAME_FIXED + body;
+            let end = position + FRAME_FIXED + body;
             if end > group.len() {
                 return Err(Flaw::Bytes("the file ends in a frame"));
             }
-            tail = crc32c::crc32c_append(tail, &group[at + 4..end]);
-            if tail != u32_at(group, at) {
+            tail = crc32c::crc32c_append(tail, &group[position + 4..end]);
+            if tail != u32_at(group, position) {
                 return Err(Flaw::Bytes("the checksum of a frame is wrong"));
             }
-            frames.push(Frame::decode(&group[at..end], offset + at as u64)?);
-            at = end;
+            frames.push(Frame::decode(
+                &group[position..end],
+                offset + position as u64,
+            )?);
+            position = end;
         }
-        if at != length {
+        if position != length {
             return Err(Flaw::Content("a group is longer than its frames"));
         }
         if tail != self.tail {
@@ -379,10 +383,14 @@ impl Frame {
                 if count > body.len() / 4 {
                     return Err(Flaw::Content("a frame is too short for its count"));
                 }
-                let (ends, records) = body.split_at(4 * count);
-                let ends: Vec<u32> = ends.chunks_exact(4).map(|end| u32_at(end, 0)).collect();
-                let ascending = ends.is_sorted();
-                if !ascending || ends.last().copied().unwrap_or(0) as usize != records.len() {
+                let (end_offsets, records) = body.split_at(4 * count);
+                let end_offsets: Vec<u32> = end_offsets
+                    .chunks_exact(4)
+                    .map(|end| u32_at(end, 0))
+                    .collect();
+                let ascending = end_offsets.is_sorted();
+                if !ascending || end_offsets.last().copied().unwrap_or(0) as usize != records.len()
+                {
                     return Err(Flaw::Content("records do not fill their frame"));
                 }
                 if lsn == Lsn::ZERO || lsn.0.checked_add(count as u64).is_none() {
@@ -392,7 +400,7 @@ impl Frame {
                     group,
                     first: lsn,
                     at: offset + (FRAME_FIXED + 4 * count) as u64,
-                    ends,
+                    ends: end_offsets,
                 })
             }
             _ => Err(Flaw::Content("unknown kind of frame")),

@@ -115,10 +115,10 @@ impl SegmentHeader {
         out.extend_from_slice(&self.sequence.to_le_bytes());
         out.extend_from_slice(&self.chain.to_le_bytes());
         out.extend_from_slice(&(self.standings.len() as u32).to_le_bytes());
-        for standing in &self.standings {
-            out.extend_from_slice(&standing.group.0.to_le_bytes());
-            out.extend_from_slice(&standing.last.0.to_le_bytes());
-            out.extend_from_slice(&standing.released.0.to_le_bytes());
+        for position in &self.standings {
+            out.extend_from_slice(&position.group.0.to_le_bytes());
+            out.extend_from_slice(&position.last.0.to_le_bytes());
+            out.extend_from_slice(&position.released.0.to_le_bytes());
         }
         let crc = crc32c::crc32c(&out[12..]);
         out[8..12].copy_from_slice(&crc.to_le_bytes());

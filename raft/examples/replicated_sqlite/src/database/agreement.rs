@@ -176,8 +176,8 @@ fn with_little_memory<T>(random: &mut Random, work: impl FnOnce() -> T) -> Optio
     let mut ballast = connection.prepare(&format!("SELECT ?{blocks}")).unwrap();
     let full = (1..=blocks).find(|block| ballast.raw_bind_parameter(*block, BLOCK).is_err());
     assert!(full.is_some(), "the heap has no limit");
-    let most = 16 << random.below(6);
-    for block in 1..=random.below(most) {
+    let max_blocks = 16 << random.below(6);
+    for block in 1..=random.below(max_blocks) {
         ballast.raw_bind_parameter(block, Null).unwrap();
     }
     catch_unwind(AssertUnwindSafe(work)).ok()

@@ -44,7 +44,7 @@ fn statements_that_would_take_gigabytes_are_rejected() {
                 "WITH r (s) AS (SELECT {first} UNION ALL SELECT {next} FROM r) SELECT {result} FROM r"
             )
         };
-        let wide: Vec<_> = (0..120).map(|each| format!("s || {each}")).collect();
+        let wide: Vec<_> = (0..120).map(|number| format!("s || {number}")).collect();
         let wide = format!("length(max({}))", wide.join(","));
         for (select, reason) in [
             (endless("'x'", "s || s", "typeof(s)"), "a value has more"),
@@ -66,7 +66,7 @@ fn statements_that_would_take_gigabytes_are_rejected() {
                 "{outcome:?}"
             );
         }
-        let rows: Vec<_> = (0..10_000).map(|each| format!("({each})")).collect();
+        let rows: Vec<_> = (0..10_000).map(|number| format!("({number})")).collect();
         accept(
             database,
             &format!("INSERT INTO t VALUES {}", rows.join(",")),

@@ -23,8 +23,10 @@ impl Directory {
     fn copies(&self) -> Vec<String> {
         let files = fs::read_dir(self.0.path()).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-        let own = ["sqlite", "sqlite-wal", "sqlite-shm", "sqlite.lock"];
-        names.filter(|name| !own.contains(&name.as_str())).collect()
+        let database_files = ["sqlite", "sqlite-wal", "sqlite-shm", "sqlite.lock"];
+        names
+            .filter(|name| !database_files.contains(&name.as_str()))
+            .collect()
     }
 }
 
@@ -78,8 +80,8 @@ fn full_disk_stops_the_node_instead_of_rejecting_the_command() {
 #[test]
 fn failed_copy_leaves_no_files() {
     let directory = Directory::new();
-    for left in ["sqlite.backup", "sqlite.backup-journal", "sqlite.restored"] {
-        fs::write(directory.0.path().join(left), "half").unwrap();
+    for leftover in ["sqlite.backup", "sqlite.backup-journal", "sqlite.restored"] {
+        fs::write(directory.0.path().join(leftover), "half").unwrap();
     }
     let mut database = directory.open();
     assert_eq!(directory.copies(), [""; 0]);
@@ -149,7 +151,7 @@ fn deterministic_error_is_a_rejection() {
                   CREATE TABLE people (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE); \
                   INSERT INTO people (name) VALUES ('Ada')";
     assert_eq!(apply(&mut database, tables), Ok(String::new()));
-    for (text, why) in [
+    for (text, expected) in [
         // For these, SQLite returns the error codes of a corrupt file and of a full disk.
         (
             "INSERT INTO words (words) VALUES ('integrity-check')",
@@ -179,7 +181,7 @@ fn deterministic_error_is_a_rejection() {
         ),
     ] {
         let reason = apply(&mut database, text).expect_err(text);
-        assert!(reason.contains(why), "{reason}");
+        assert!(reason.contains(expected), "{reason}");
     }
     assert_eq!(
         apply(
@@ -213,9 +215,9 @@ fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
     ] {
         match apply(&mut database, text) {
             Ok(_) => assert!(!must_fail, "{text}"),
-            Err(why) => assert!(
-                must_fail && why.contains("sqlite_sequence"),
-                "{text}: {why}"
+            Err(error) => assert!(
+                must_fail && error.contains("sqlite_sequence"),
+                "{text}: {error}"
             ),
         }
     }
@@ -254,13 +256,13 @@ fn restarted_node_responds_like_the_others() {
     for node in &mut nodes {
         assert_eq!(apply(node, first), Ok(String::new()));
     }
-    let [kept, restarted] = nodes;
+    let [running, restarted] = nodes;
     drop(restarted);
-    for mut node in [kept, directories[1].open()] {
+    for mut node in [running, directories[1].open()] {
         let second = "INSERT INTO notes VALUES ('second word')";
         assert_eq!(apply(&mut node, second), Ok(String::new()));
-        let found = node.read(Index(2), b"SELECT text FROM words WHERE words MATCH 'word'");
-        assert_eq!(rows(&found), Ok("first word\nsecond word".into()));
+        let matches = node.read(Index(2), b"SELECT text FROM words WHERE words MATCH 'word'");
+        assert_eq!(rows(&matches), Ok("first word\nsecond word".into()));
         // If a client ran this pragma, its result would differ between nodes.
         for text in [
             "DELETE FROM notes; PRAGMA main.data_version",
