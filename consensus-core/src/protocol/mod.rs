@@ -2,6 +2,7 @@
 
 pub(crate) mod algorithm;
 pub(crate) mod backoff;
+mod cluster_settings;
 pub(crate) mod dependency;
 pub(crate) mod effects;
 pub(crate) mod interface;

@@ -1,6 +1,9 @@
 //! Protocol options by name, such as `reads=lease`. Flags, scenarios, node files and programs all
 //! use this form. Each algorithm lists its options in [`Algorithm::named_options`].
 
+#[doc(hidden)]
+pub use super::cluster_settings::{PERMANENT_SETTINGS, conflicting_setting};
+
 use crate::{Algorithm, quantity, service::locks::LockPolicy};
 use alloc::{
     format,

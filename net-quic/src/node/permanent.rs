@@ -10,7 +10,9 @@ use super::{
     directory::{DataDirectory, failed},
 };
 use crate::transport::cluster_settings::Values;
-use consensus_core::{codec, platform::NodeBug, storage::wal::FileSystem};
+use consensus_core::{
+    codec, options::PERMANENT_SETTINGS, platform::NodeBug, storage::wal::FileSystem,
+};
 use std::path::Path;
 
 const SETTINGS: CheckedFile = CheckedFile {
@@ -18,18 +20,9 @@ const SETTINGS: CheckedFile = CheckedFile {
     remedy: "Delete it, and start the node with the settings of the other nodes",
 };
 
-/// The permanent ones among the cluster settings. The algorithm is in the file `founding`, and the
-/// number of shards in every record.
-const NAMES: [&str; 8] = [
-    application::KIND,
-    application::NAME,
-    "phase1",
-    "phase2",
-    "alpha",
-    "replicas",
-    "log_algorithm",
-    "commit_algorithm",
-];
+fn is_permanent(name: &str) -> bool {
+    PERMANENT_SETTINGS.contains(&name) || [application::KIND, application::NAME].contains(&name)
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Stored {
@@ -87,7 +80,7 @@ pub(super) fn store(
     has_records: bool,
 ) -> Result<(), StartError> {
     let mut permanent = settings.clone();
-    permanent.retain(|name, _| NAMES.contains(&name.as_str()));
+    permanent.retain(|name, _| is_permanent(name));
     let stored = check(directory, settings, has_records)?;
     // A rollback to a program without a name must not erase the recorded one.
     if let Some(name) = stored.get(application::NAME).filter(|_| has_records) {

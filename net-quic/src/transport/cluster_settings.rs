@@ -14,7 +14,7 @@ pub(crate) mod exchange;
 #[cfg(test)]
 mod tests;
 
-use consensus_core::{GroupId, NodeId, quantity};
+use consensus_core::{GroupId, NodeId, options::conflicting_setting};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -113,32 +113,10 @@ impl Remote {
     }
 }
 
-/// A duration whose name has this suffix is a limit on the peer's setting without the suffix.
-const LIMIT_SUFFIX: &str = "_at_most";
-
-/// Returns the name and the value of a setting in `remote` that rules out the setting `name`.
-fn conflict<'a>(name: &'a str, here: &str, remote: &'a Values) -> Option<(&'a str, &'a str)> {
-    let exceeds = |value: &str, limit: &str| match [value, limit].map(quantity::duration) {
-        [Ok(value), Ok(limit)] => value > limit,
-        _ => value != limit,
-    };
-    if let Some(limited) = name.strip_suffix(LIMIT_SUFFIX) {
-        let there = remote.get(limited).filter(|there| exceeds(there, here))?;
-        return Some((limited, there));
-    }
-    let there = match remote.get(name) {
-        Some(there) => Some(there).filter(|there| *there != here),
-        None => remote
-            .get(&format!("{name}{LIMIT_SUFFIX}"))
-            .filter(|limit| exceeds(here, limit)),
-    };
-    Some((name, there?))
-}
-
 /// Describes the settings in which the two sides conflict.
 fn describe(local: &Values, remote: &Values, node: NodeId) -> Option<String> {
     let differing = local.iter().filter_map(|(name, here)| {
-        let (name, there) = conflict(name, here, remote)?;
+        let (name, there) = conflicting_setting(name, here, remote)?;
         let there = there.escape_debug();
         Some(format!(
             "the setting `{name}` is {here} on this node and {there} on node {node}"
