@@ -70,6 +70,10 @@ impl Recovery {
         match record {
             Record::Promised { ballot } => self.promise(lsn, ballot)?,
             Record::Accepted { ballot, run } => {
+                // Only an acceptance proves that this disk used the ballot. A promise may come from
+                // the cluster whose backup bootstrapped this one.
+                let own_boot = (ballot.node == self.config.node).then_some(ballot.boot);
+                RecoverError::check_boot(self.boot, lsn, own_boot)?;
                 self.promise(lsn, ballot)?;
                 self.forget_from(run.first());
                 self.put(ballot, &run, lsn);

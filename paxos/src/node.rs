@@ -89,6 +89,7 @@ impl Protocol for Paxos {
         let mut acceptor = Acceptor::default();
         let mut last = Lsn::ZERO;
         for (lsn, record) in records {
+            RecoverError::check_boot(boot, lsn, record.boot_of(config.node()))?;
             acceptor
                 .restore(lsn, record, raise)
                 .map_err(|reason| RecoverError { lsn, reason })?;

@@ -1,8 +1,8 @@
 //! Log records of an acceptor. A proposer writes nothing: its ballots contain the durable
-//! [`Boot`](consensus_core::Boot) number, so it cannot reuse a ballot after a restart.
+//! [`Boot`] number, so it cannot reuse a ballot after a restart.
 
 use bytes::Bytes;
-use consensus_core::{Ballot, codec, contract::register::Instance};
+use consensus_core::{Ballot, Boot, NodeId, codec, contract::register::Instance};
 
 /// A state change of an acceptor. Both kinds are forced to disk. Replay takes the maximum, so every
 /// prefix of a log, and every log that repeats older records, yields a valid state.
@@ -28,6 +28,14 @@ pub enum Record {
         /// The value.
         value: Bytes,
     },
+}
+
+impl Record {
+    /// The incarnation of `node` that this record proves to have run on this disk.
+    pub(crate) fn boot_of(&self, node: NodeId) -> Option<Boot> {
+        let (Self::Promised { ballot, .. } | Self::Accepted { ballot, .. }) = self;
+        (ballot.node == node).then_some(ballot.boot)
+    }
 }
 
 codec! {

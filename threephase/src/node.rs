@@ -69,6 +69,7 @@ impl Protocol for ThreePhase {
             boot,
         };
         for (lsn, record) in records {
+            RecoverError::check_boot(boot, lsn, record.boot_of(node.config.node()))?;
             node.replay(lsn, record);
         }
         node.participant.find_doubts();

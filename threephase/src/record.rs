@@ -103,6 +103,22 @@ pub(crate) use consensus_core::contract::atomic_commit::{
     is_read_only_redo as is_read_only, read_only_redo as read_only, resource_redo as own,
 };
 
+impl Record {
+    /// The incarnation of `node` that this record proves to have run on this disk. An abort proves
+    /// nothing: after a restore, it may concern a transaction that this disk has never seen.
+    pub(crate) fn boot_of(&self, node: NodeId) -> Option<Boot> {
+        match self {
+            Self::Voted { participants, .. } => participants
+                .iter()
+                .find_map(|(id, boot)| (*id == node).then_some(*boot)),
+            Self::Committed { transaction, .. } | Self::Effect { transaction, .. } => {
+                (transaction.coordinator == node).then_some(transaction.boot)
+            }
+            _ => None,
+        }
+    }
+}
+
 codec! {
     Record version 1 {
         1 since 1 Log => Voted { transaction, participants, redo, oldest_live },

@@ -67,6 +67,7 @@ impl Protocol for TwoPhase {
             boot,
         };
         for (lsn, record) in records {
+            RecoverError::check_boot(boot, lsn, record.boot_of(node.config.node()))?;
             node.replay(lsn, record);
         }
         node.participant.find_doubts();

@@ -128,6 +128,30 @@ pub(crate) use consensus_core::contract::atomic_commit::{
     is_read_only_redo as is_read_only, read_only_redo as read_only, resource_redo as own,
 };
 
+impl Record {
+    /// The incarnation of `node` that this record proves to have run on this disk. An abort proves
+    /// nothing: after a restore, it may concern a transaction that this disk has never seen.
+    pub(crate) fn boot_of(&self, node: NodeId) -> Option<Boot> {
+        match self {
+            Self::Prepared { participants, .. } => participants
+                .iter()
+                .find_map(|(id, boot)| (*id == node).then_some(*boot)),
+            Self::Collecting { transaction, .. }
+            | Self::Decided {
+                transaction,
+                outcome: Outcome::Commit,
+                ..
+            }
+            | Self::Committed {
+                transaction,
+                redo: Some(_),
+                ..
+            } => (transaction.coordinator == node).then_some(transaction.boot),
+            _ => None,
+        }
+    }
+}
+
 codec! {
     Record version 1 {
         1 since 1 Log => Collecting { transaction, participants },

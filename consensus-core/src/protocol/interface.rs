@@ -37,8 +37,13 @@ pub trait Protocol: Sized {
     /// The records are a prefix of the persisted records, starting at some released position. Every
     /// such prefix must be a legal state, so facts that must be atomic belong in one record.
     ///
+    /// `boot` must be durable, and higher than at every earlier start on this disk. Not every use
+    /// of a boot number leaves a record, so not every reuse is detected. [`Node`](crate::node::Node)
+    /// keeps the number for you.
+    ///
     /// # Errors
-    /// If the records contradict each other or the configuration. The node must not start.
+    /// If the records contradict each other or the configuration, or show that `boot` is not new.
+    /// The node must not start.
     fn recover(
         config: Self::Config,
         boot: Boot,
@@ -192,6 +197,22 @@ pub struct RecoverError {
     pub lsn: Lsn,
     /// Why the record is inconsistent.
     pub reason: &'static str,
+}
+
+impl RecoverError {
+    /// Checks the `boot` of a restart against the incarnation of this node that the record at `lsn`
+    /// names, if any. A reused boot number would repeat ballots and transaction IDs.
+    ///
+    /// # Errors
+    /// Unless `boot` is higher.
+    pub fn check_boot(boot: Boot, lsn: Lsn, recorded: Option<Boot>) -> Result<(), Self> {
+        if recorded < Some(boot) {
+            return Ok(());
+        }
+        let reason =
+            "it shows that the boot number was already used; store a higher one before every start";
+        Err(Self { lsn, reason })
+    }
 }
 
 /// A violation of a safety property from a paper: the property's name and the counterexample.

@@ -29,6 +29,11 @@ pub struct DiskId(pub u128);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Boot(pub u32);
 
+impl Boot {
+    /// For a tool that recovers a protocol only to read its state, and never starts it.
+    pub const OFFLINE: Self = Self(u32::MAX);
+}
+
 /// Identifies one of several protocol instances on a node, in wire and log frames.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct GroupId(pub u32);

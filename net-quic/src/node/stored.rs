@@ -6,7 +6,7 @@ use super::{
     founding::{BootstrapFile, ExpectedBootstrap},
 };
 use consensus_core::{
-    GroupId, Lsn, Members, NodeId, Wire as _,
+    Boot, GroupId, Lsn, Members, NodeId, Wire as _,
     contract::replicated_log::History,
     log::Run,
     runtime::{NodeError, Runnable},
@@ -159,7 +159,7 @@ pub(super) fn replay<A: Runnable>(
         decoded.map(|decoded| (lsn, decoded))
     });
     let records: Vec<_> = records.collect::<Result<_, _>>()?;
-    let protocol = A::recover(config, log.boot, records).map_err(NodeError::from)?;
+    let protocol = A::recover(config, Boot::OFFLINE, records).map_err(NodeError::from)?;
     Ok(protocol.history())
 }
 

@@ -205,7 +205,7 @@ fn read_acceptor<A: Runnable>(node: &StoppedNode, founding: &Founding) -> Result
     let members = Members::new([log.node]).map_err(|error| invalid(dir, error))?;
     let config = A::config(&A::Options::default(), &members, log.node);
     let config = config.map_err(|error| invalid(dir, error))?;
-    A::recover(config, Boot(0), records).map_err(|error| invalid(dir, error))
+    A::recover(config, Boot::OFFLINE, records).map_err(|error| invalid(dir, error))
 }
 
 fn check_protocol<A: Runnable>(dir: &Path, found: &str) -> Result<(), RecoveryError> {

@@ -129,7 +129,7 @@ impl Survivor {
         let initial_members =
             initial_members.map_err(|error| invalid_records(error.to_string()))?;
         let config = A::config(&A::Options::default(), &initial_members, node);
-        let replica = A::recover(config.map_err(invalid_records)?, Boot(0), records);
+        let replica = A::recover(config.map_err(invalid_records)?, Boot::OFFLINE, records);
         let replica = replica.map_err(|error| invalid_records(error.to_string()))?;
         let history = replica.history().ok_or(RecoveryError::NoLog(A::NAME))?;
         let manifest = history.snapshot.as_ref();

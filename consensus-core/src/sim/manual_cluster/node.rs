@@ -64,7 +64,15 @@ impl<A: Algorithm> Node<A> {
         config: A::Config,
         disk: impl IntoIterator<Item = (Lsn, A::Record)>,
     ) -> Result<Self, RecoverError> {
-        Self::incarnation(config, Boot(1), disk.into_iter().collect(), Lsn::ZERO)
+        let disk: BTreeMap<_, _> = disk.into_iter().collect();
+        let recover = |boot| Self::incarnation(config.clone(), Boot(boot), disk.clone(), Lsn::ZERO);
+        recover(1).or_else(|_| {
+            // If the records are valid, take the first boot number that they have not used.
+            let last = recover(Boot::OFFLINE.0)?;
+            Ok((2..Boot::OFFLINE.0)
+                .find_map(|boot| recover(boot).ok())
+                .unwrap_or(last))
+        })
     }
 
     /// The next incarnation, which has only the synced records.
