@@ -187,6 +187,7 @@ pub use application::state_machine::{OnDisk, StateMachine};
 #[cfg(feature = "typed")]
 pub use application::typed;
 pub use driver::gate::{Gate, Outlet};
+pub use driver::node;
 pub use driver::stepper::Stepper;
 pub use driver::timers::Timers;
 pub use protocol::algorithm::{Algorithm, Contract};

@@ -1,0 +1,124 @@
+//! The conformance test for implementations of [`Store`].
+
+use super::{Store, StoreError};
+use bytes::Bytes;
+use core::ops::RangeInclusive;
+
+/// Why a store failed [`check_store`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreViolation {
+    /// A valid call returned an error.
+    #[error("a valid call failed: {0}")]
+    Failed(#[from] StoreError),
+    /// The ID is zero, is shared by two stores, or has changed.
+    #[error(
+        "the ID must be nonzero, drawn at random for each new store, and kept when it is reopened"
+    )]
+    Id,
+    /// `load` returned blocks out of order, or one block twice.
+    #[error("`load` must return each block once, in ascending numerical order")]
+    Order,
+    /// `load` omitted this block.
+    #[error("block {0} was appended and not released, but `load` omits it")]
+    Lost(u64),
+    /// `load` returned this block with other bytes, or it was never appended.
+    #[error("`load` returns a block {0} that was not appended to this store with these bytes")]
+    Altered(u64),
+    /// Released blocks are never deleted.
+    #[error("`release` has deleted nothing, so the store would grow forever")]
+    NeverShrinks,
+}
+
+/// Tests an implementation of [`Store`]. It writes about 300 blocks and 6 MiB.
+///
+/// `create` returns a new blank store each time. `reopen` closes a store and opens it again, as
+/// abruptly as it can: **a missing sync is found only if `reopen` discards unsynced data**. Torn
+/// writes are not tested.
+///
+/// ```
+/// use consensus_core::node::{MemoryStore, check_store};
+///
+/// check_store(|| Ok(MemoryStore::new()), Ok).unwrap();
+/// ```
+///
+/// # Errors
+/// The first rule that the store breaks.
+pub fn check_store<S: Store>(
+    mut create: impl FnMut() -> Result<S, StoreError>,
+    mut reopen: impl FnMut(S) -> Result<S, StoreError>,
+) -> Result<(), StoreViolation> {
+    let mut other = create()?;
+    other.append(1, &block(1))?;
+    let mut store = create()?;
+    let id = store.id();
+    if id.0 == 0 || id == other.id() {
+        return Err(StoreViolation::Id);
+    }
+    // Block 10 exposes keys that sort as text, and block 256 little-endian keys. The releases
+    // include one that deletes nothing, a repeated one, and one that leaves a single block.
+    let rounds = [
+        (0, None),
+        (1, Some(1)),
+        (12, None),
+        (13, Some(5)),
+        (13, Some(5)),
+        (300, None),
+        (300, Some(300)),
+        (302, None),
+    ];
+    let (mut first, mut last) = (1, 0);
+    for (append_through, release_before) in rounds {
+        while last < append_through {
+            last += 1;
+            store.append(last, &block(last))?;
+        }
+        if let Some(before) = release_before {
+            store.release(before)?;
+            first = before;
+        }
+        check_blocks(&store.load()?, first..=last)?;
+        store = reopen(store)?;
+        if store.id() != id {
+            return Err(StoreViolation::Id);
+        }
+        check_blocks(&store.load()?, first..=last)?;
+    }
+    // Reopening may have undone the earlier releases.
+    store.release(last)?;
+    if store.load()?.len() as u64 == last {
+        return Err(StoreViolation::NeverShrinks);
+    }
+    check_blocks(&other.load()?, 1..=1)
+}
+
+fn block(number: u64) -> Bytes {
+    let length = match number {
+        2 => return Bytes::from_static(&[0; 4096]),
+        3 => 1,
+        299 => 5 << 20,
+        _ => 17 * number as usize,
+    };
+    let pattern: Bytes = (0..257).map(|offset| (number + offset) as u8).collect();
+    Bytes::from(pattern.repeat(length / pattern.len() + 1)).slice(..length)
+}
+
+fn check_blocks(
+    blocks: &[(u64, Bytes)],
+    mut live: RangeInclusive<u64>,
+) -> Result<(), StoreViolation> {
+    if !blocks.is_sorted_by(|a, b| a.0 < b.0) {
+        return Err(StoreViolation::Order);
+    }
+    for (number, bytes) in blocks {
+        if !(1..=*live.end()).contains(number) || *bytes != block(*number) {
+            return Err(StoreViolation::Altered(*number));
+        }
+    }
+    let lost = live.find(|number| {
+        blocks
+            .binary_search_by_key(number, |block| block.0)
+            .is_err()
+    });
+    lost.map_or(Ok(()), |number| Err(StoreViolation::Lost(number)))
+}

@@ -1,0 +1,339 @@
+//! The layout of a node's records, snapshot and metadata in the blocks of its store.
+//!
+//! A block is the LSN of the last record before it, followed by items. An item is a kind byte, a
+//! 32-bit length and a payload. Blocks are atomic, so a snapshot becomes durable together with the
+//! record that refers to it. The newest metadata says where the live blocks begin, which tells a
+//! lost block from a released one.
+
+use super::{NodeError, Store};
+use crate::{
+    Boot, DecodeError, Decoder, DiskId, Field, Lsn, NodeId, Wire,
+    contract::replicated_log::SnapshotId, options::PERMANENT_SETTINGS,
+};
+use alloc::{collections::VecDeque, string::String, vec::Vec};
+use bytes::{Buf as _, Bytes};
+
+const RECORD: u8 = 1;
+const METADATA: u8 = 2;
+const SNAPSHOT: u8 = 3;
+
+/// A buffer that a snapshot has enlarged shrinks back to this capacity.
+pub(super) const BUFFER_BYTES: usize = 4 << 20;
+
+/// The durable state that belongs to the node rather than to its protocol.
+#[derive(Clone, Default)]
+pub(super) struct Metadata {
+    pub(super) protocol: String,
+    pub(super) node: NodeId,
+    pub(super) disk: DiskId,
+    /// The initial members. For a node that joined later, the other members at that time.
+    pub(super) members: Vec<NodeId>,
+    permanent_settings: Vec<(String, String)>,
+    pub(super) boot: Boot,
+    /// The disk with which each initial member first contacted this node.
+    pub(super) bootstrap_disks: Vec<(NodeId, DiskId)>,
+    first_block: u64,
+    first_record: Lsn,
+}
+
+impl Metadata {
+    pub(super) fn new(protocol: &str, node: NodeId, disk: DiskId, members: &[NodeId]) -> Self {
+        Self {
+            protocol: protocol.into(),
+            node,
+            disk,
+            members: members.into(),
+            first_block: 1,
+            ..Self::default()
+        }
+    }
+
+    /// Records each permanent setting at its first use, and compares it from then on.
+    pub(super) fn pin_settings(&mut self, settings: &[(&str, String)]) -> Result<(), NodeError> {
+        for (name, value) in settings
+            .iter()
+            .filter(|(name, _)| PERMANENT_SETTINGS.contains(name))
+        {
+            match self
+                .permanent_settings
+                .iter()
+                .find(|(other, _)| other == name)
+                .cloned()
+            {
+                Some((name, stored)) if stored != *value => {
+                    return Err(NodeError::SettingChanged { name, stored });
+                }
+                Some(_) => {}
+                None => self
+                    .permanent_settings
+                    .push(((*name).into(), value.clone())),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn bootstrap_disk(&self, peer: NodeId) -> Option<DiskId> {
+        let mut disks = self.bootstrap_disks.iter();
+        disks.find_map(|(node, disk)| (*node == peer).then_some(*disk))
+    }
+}
+
+impl Field for Metadata {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.protocol.put(out);
+        self.node.put(out);
+        self.disk.put(out);
+        self.members.put(out);
+        self.permanent_settings.put(out);
+        self.boot.put(out);
+        self.bootstrap_disks.put(out);
+        self.first_block.put(out);
+        self.first_record.put(out);
+    }
+
+    fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
+        Ok(Self {
+            protocol: Field::take(input)?,
+            node: Field::take(input)?,
+            disk: Field::take(input)?,
+            members: Field::take(input)?,
+            permanent_settings: Field::take(input)?,
+            boot: Field::take(input)?,
+            bootstrap_disks: Field::take(input)?,
+            first_block: Field::take(input)?,
+            first_record: Field::take(input)?,
+        })
+    }
+}
+
+/// The live records and the newest snapshot of a store.
+#[derive(Default)]
+pub(super) struct Contents {
+    records: Vec<(Lsn, Bytes)>,
+    pub(super) snapshot: Option<(SnapshotId, Bytes)>,
+}
+
+impl Contents {
+    pub(super) fn decode_records<R: Wire>(&self) -> Result<Vec<(Lsn, R)>, DecodeError> {
+        let records = self.records.iter();
+        records
+            .map(|(lsn, bytes)| Ok((*lsn, R::decode(bytes.clone())?)))
+            .collect()
+    }
+}
+
+fn parse_block(block: Bytes) -> Result<(Lsn, Vec<(u8, Bytes)>), DecodeError> {
+    let what = "block";
+    let mut input = Decoder::new(block);
+    let (previous, mut items) = (Lsn::take(&mut input)?, Vec::new());
+    if previous.0 > u64::MAX / 2 {
+        return Err(DecodeError::OutOfRange { what });
+    }
+    while input.remaining() > 0 {
+        let kind = input.byte(what)?;
+        if ![RECORD, METADATA, SNAPSHOT].contains(&kind) {
+            return Err(DecodeError::UnknownKind { kind, what });
+        }
+        let length = input.slice(4, what)?.get_u32_le();
+        items.push((kind, input.slice(length as usize, what)?));
+    }
+    Ok((previous, items))
+}
+
+fn newest_metadata(blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
+    for (number, block) in blocks.iter().rev() {
+        let (_, items) = parse_block(block.clone())?;
+        if let Some((_, payload)) = items.into_iter().rfind(|(kind, _)| *kind == METADATA) {
+            let metadata = Metadata::take(&mut Decoder::new(payload))?;
+            if metadata.first_block > *number {
+                return Err(NodeError::Damaged("the blocks were renumbered"));
+            }
+            return Ok(metadata);
+        }
+    }
+    Err(NodeError::Damaged("the node's identity is missing"))
+}
+
+pub(super) struct Journal<S> {
+    pub(super) store: S,
+    pub(super) metadata: Metadata,
+    /// The next block.
+    buffer: Vec<u8>,
+    last_lsn: Lsn,
+    /// The last LSN and the size of each live block.
+    blocks: VecDeque<(Lsn, u64)>,
+    next_block: u64,
+    snapshot_block: Option<u64>,
+    stored_bytes: u64,
+    compact_bytes: u64,
+    /// The value of `stored_bytes` at which the next compaction is due.
+    compact_at: u64,
+}
+
+impl<S: Store> Journal<S> {
+    fn new(store: S, metadata: Metadata, compact_bytes: u64) -> Self {
+        Self {
+            store,
+            next_block: metadata.first_block,
+            metadata,
+            buffer: Vec::new(),
+            last_lsn: Lsn::ZERO,
+            blocks: VecDeque::new(),
+            snapshot_block: None,
+            stored_bytes: 0,
+            compact_bytes,
+            compact_at: compact_bytes,
+        }
+    }
+
+    pub(super) fn create(
+        mut store: S,
+        metadata: Metadata,
+        compact_bytes: u64,
+    ) -> Result<Self, NodeError> {
+        if !store.load().map_err(NodeError::Store)?.is_empty() {
+            return Err(NodeError::UsedStore);
+        }
+        Ok(Self::new(store, metadata, compact_bytes))
+    }
+
+    pub(super) fn open(mut store: S, compact_bytes: u64) -> Result<(Self, Contents), NodeError> {
+        let mut blocks = store.load().map_err(NodeError::Store)?;
+        if blocks.is_empty() {
+            return Err(NodeError::BlankStore);
+        }
+        let metadata = newest_metadata(&blocks)?;
+        if metadata.disk != store.id() {
+            return Err(NodeError::Damaged(
+                "its blocks were written under another store ID",
+            ));
+        }
+        blocks.retain(|(number, _)| *number >= metadata.first_block);
+        let mut journal = Self::new(store, metadata, compact_bytes);
+        let mut contents = Contents::default();
+        for (number, block) in blocks {
+            journal.replay(number, block, &mut contents)?;
+        }
+        Ok((journal, contents))
+    }
+
+    fn replay(
+        &mut self,
+        number: u64,
+        block: Bytes,
+        contents: &mut Contents,
+    ) -> Result<(), NodeError> {
+        let size = block.len();
+        let (previous, items) = parse_block(block)?;
+        if number != self.next_block || (!self.blocks.is_empty() && previous != self.last_lsn) {
+            return Err(NodeError::Damaged("a block is missing or out of order"));
+        }
+        self.last_lsn = previous;
+        for (kind, payload) in items {
+            if kind == RECORD {
+                self.last_lsn = self.last_lsn.next();
+                if self.last_lsn >= self.metadata.first_record {
+                    contents.records.push((self.last_lsn, payload));
+                }
+            } else if kind == SNAPSHOT {
+                let mut input = Decoder::new(payload);
+                contents.snapshot = Some((SnapshotId::take(&mut input)?, input.rest()));
+                self.snapshot_block = Some(number);
+            }
+        }
+        self.count_block(size);
+        Ok(())
+    }
+
+    #[inline]
+    fn count_block(&mut self, size: usize) {
+        self.blocks.push_back((self.last_lsn, size as u64));
+        self.stored_bytes += size as u64;
+        self.next_block += 1;
+    }
+
+    pub(super) const fn last_lsn(&self) -> Lsn {
+        self.last_lsn
+    }
+
+    #[inline]
+    fn push(&mut self, kind: u8, encode: impl FnOnce(&mut Vec<u8>)) {
+        if self.buffer.is_empty() {
+            self.last_lsn.put(&mut self.buffer);
+        }
+        self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
+        let start = self.buffer.len();
+        encode(&mut self.buffer);
+        let length = u32::try_from(self.buffer.len() - start).expect("a record is below 4 GiB");
+        self.buffer[start - 4..start].copy_from_slice(&length.to_le_bytes());
+    }
+
+    #[inline]
+    pub(super) fn push_record(&mut self, record: &impl Wire) {
+        self.push(RECORD, |out| record.encode(out));
+        self.last_lsn = self.last_lsn.next();
+    }
+
+    pub(super) fn push_snapshot(&mut self, id: SnapshotId, state: &[u8]) {
+        self.push(SNAPSHOT, |out| {
+            id.put(out);
+            out.extend_from_slice(state);
+        });
+        self.snapshot_block = Some(self.next_block);
+    }
+
+    /// Makes all buffered items durable.
+    #[inline]
+    pub(super) fn write(&mut self) -> Result<(), NodeError> {
+        if !self.buffer.is_empty() {
+            self.store
+                .append(self.next_block, &self.buffer)
+                .map_err(NodeError::Store)?;
+            self.count_block(self.buffer.len());
+            self.buffer.clear();
+            self.buffer.shrink_to(BUFFER_BYTES);
+        }
+        Ok(())
+    }
+
+    pub(super) fn write_metadata(&mut self) -> Result<(), NodeError> {
+        let metadata = self.metadata.clone();
+        self.push(METADATA, |out| metadata.put(out));
+        self.write()
+    }
+
+    #[inline]
+    pub(super) const fn is_compaction_due(&self) -> bool {
+        self.stored_bytes > self.compact_at
+    }
+
+    /// Returns the LSN before which to reclaim. The newest records are spared: most would soon be
+    /// obsolete anyway, and a follower that lags slightly would need a snapshot without them.
+    pub(super) fn begin_compaction(&mut self) -> Option<Lsn> {
+        self.compact_at = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
+        let mut newer_bytes = 0;
+        let (last, _) = self.blocks.iter().rev().find(|(_, size)| {
+            newer_bytes += size;
+            newer_bytes > self.compact_bytes / 4
+        })?;
+        Some(last.next())
+    }
+
+    /// Deletes the blocks that hold only records before `before`, up to the newest snapshot.
+    #[cold]
+    pub(super) fn release(&mut self, before: Lsn) -> Result<(), NodeError> {
+        self.metadata.first_record = before.max(self.metadata.first_record);
+        while Some(self.metadata.first_block) != self.snapshot_block
+            && let Some((_, size)) = self.blocks.pop_front_if(|(last, _)| *last < before)
+        {
+            self.metadata.first_block += 1;
+            self.stored_bytes -= size;
+        }
+        // The old metadata may be in a deleted block.
+        self.write_metadata()?;
+        self.compact_at = self.stored_bytes.saturating_mul(2).max(self.compact_bytes);
+        self.store
+            .release(self.metadata.first_block)
+            .map_err(NodeError::Store)
+    }
+}

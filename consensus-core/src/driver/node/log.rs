@@ -1,0 +1,415 @@
+//! The requests and events of a node that runs a replicated log. The application sees only its own
+//! commands and its own state: no-ops, membership entries and manifests stay inside the node.
+
+use super::{Node, NodeError, NodeOptions, Queued, Store, journal::Metadata};
+use crate::{
+    Algorithm, Epoch, Index, NodeId, Time, Token,
+    contract::replicated_log::{
+        Event, Manifest, Member, MemberChange, Membership, Reason, Request, SnapshotId,
+    },
+    log::{Commands, EntryKind, Run},
+};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
+use bytes::Bytes;
+use core::time::Duration;
+
+const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
+const PROPOSAL_BYTES_MAX: usize = 64 << 20;
+/// The approximate stored size of a run without its entries.
+const RUN_OVERHEAD: usize = 32;
+
+/// An event of a [`Node`] that runs a replicated log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum LogEvent {
+    /// Apply these commands. After a restart, all commands since the newest snapshot are reported
+    /// again. Indexes have gaps where the log has entries of its own.
+    Committed {
+        /// The commands, in order.
+        commands: Run,
+        /// Set if `commands` is the single command of this node's [`Node::propose`].
+        token: Option<Token>,
+    },
+    /// Replace the application's state with a snapshot, which any node may have taken.
+    Restore {
+        /// The last entry that the state includes.
+        index: Index,
+        /// The bytes that were passed to [`Node::snapshot`].
+        state: Bytes,
+    },
+    /// Call [`Node::snapshot`], without which the log cannot shrink.
+    SnapshotDue,
+    /// Serve this [`Node::read`] from the application's state, which is now recent enough.
+    ReadReady {
+        /// The read.
+        token: Token,
+    },
+    /// The request was not executed and never will be, so it is safe to retry.
+    Rejected {
+        /// The request; none for [`Node::propose_batch`].
+        token: Option<Token>,
+        /// Whether and where to retry.
+        reason: Reason,
+    },
+    /// A snapshot has replaced the proposal's entry, and may or may not include its command.
+    OutcomeUnknown {
+        /// The proposal.
+        token: Token,
+    },
+    /// The leader known to this node has changed.
+    LeaderChanged {
+        /// Never decreases.
+        epoch: Epoch,
+        /// `None` during an election.
+        leader: Option<NodeId>,
+    },
+    /// The nodes that the transport must reach. The change may not be committed yet: see
+    /// [`Node::committed_members`].
+    MembersChanged(Box<Membership>),
+}
+
+/// Raft and Multi-Paxos. Requests take effect in the next [`step`](Self::step). One that is cut off
+/// from the majority may get no event, so give each a timeout, after which its outcome is unknown.
+impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
+    /// Creates a node that joins a running cluster with these `members`: a new node, or one that
+    /// has lost its store and was removed. It waits until the leader adds its
+    /// [`member`](Self::member) as a learner. Restart it with [`open`](Self::open).
+    ///
+    /// # Errors
+    /// As [`create`](Self::create).
+    pub fn join(
+        id: NodeId,
+        members: &[NodeId],
+        store: S,
+        options: impl Into<NodeOptions<P::Options>>,
+    ) -> Result<Self, NodeError> {
+        let mut metadata = Metadata::new(P::NAME, id, store.id(), members);
+        metadata.members.retain(|member| *member != id);
+        Self::format(metadata, store, options.into())
+    }
+
+    /// Proposes a command of up to 64 MiB at the leader. The token comes back in
+    /// [`LogEvent::Committed`], [`LogEvent::Rejected`] or [`LogEvent::OutcomeUnknown`].
+    #[inline]
+    pub fn propose(&mut self, token: Token, command: &[u8]) {
+        let token = Some(token);
+        if command.len() > PROPOSAL_BYTES_MAX {
+            return self.reject(token);
+        }
+        let commands = Commands::one(command);
+        self.enqueue(Request::Propose { token, commands });
+    }
+
+    /// Proposes commands of up to 64 MiB in total without tracking their outcomes, which is cheaper.
+    /// They are not atomic: a change of leader may lose some of them.
+    #[inline]
+    pub fn propose_batch(&mut self, commands: Commands) {
+        if commands.payload_bytes() > PROPOSAL_BYTES_MAX {
+            self.reject(None);
+        } else if !commands.is_empty() {
+            self.enqueue(Request::Propose {
+                token: None,
+                commands,
+            });
+        }
+    }
+
+    /// Begins a linearizable read, which ends in [`LogEvent::ReadReady`] or [`LogEvent::Rejected`].
+    pub fn read(&mut self, token: Token) {
+        self.enqueue(Request::Read { token });
+    }
+
+    /// Frees the memory of a request that has timed out. It may still be executed.
+    pub fn cancel(&mut self, token: Token) {
+        self.log
+            .proposals
+            .retain(|proposal| proposal.token != token);
+        self.log.reads.retain(|(_, read)| *read != token);
+        self.enqueue(Request::Cancel { token });
+    }
+
+    /// Saves the application's `state`, which must reflect exactly the events taken so far. The
+    /// node then shortens its log, and sends the state to peers that are too far behind.
+    ///
+    /// # Errors
+    /// [`NodeError::SnapshotTooLarge`].
+    pub fn snapshot(&mut self, state: impl Into<Bytes>) -> Result<(), NodeError> {
+        let state = state.into();
+        if state.len() > SNAPSHOT_BYTES_MAX {
+            return Err(NodeError::SnapshotTooLarge(state.len()));
+        }
+        // If no change of state is queued, the state also covers the no-ops after its last command.
+        let changes_state = |event: &LogEvent| {
+            matches!(event, LogEvent::Committed { .. } | LogEvent::Restore { .. })
+        };
+        let (index, epoch) = match self.events.iter().any(changes_state) {
+            true => self.log.applied,
+            false => self.log.delivered,
+        };
+        // The protocol fills in the memberships, and ignores a snapshot that is not its newest.
+        let manifest = Manifest {
+            id: SnapshotId(u128::from(self.id().0) << 64 | u128::from(index.0)),
+            index,
+            epoch,
+            members: Membership::default(),
+            coming: Vec::new(),
+            size: state.len() as u64,
+        };
+        self.inputs
+            .push(Queued::Snapshot(Box::new(manifest), state));
+        Ok(())
+    }
+
+    /// This node and its store, for [`MemberChange::AddLearner`] at the leader.
+    #[must_use]
+    pub fn member(&self) -> Member {
+        Member {
+            node: self.id(),
+            disk: self.journal.metadata.disk,
+            context: Bytes::new(),
+        }
+    }
+
+    /// Changes the membership atomically, at the leader. Unless it is [rejected](LogEvent::Rejected)
+    /// or the leader fails, the change appears in [`committed_members`](Self::committed_members).
+    pub fn change_members(&mut self, token: Token, changes: impl Into<Vec<MemberChange>>) {
+        let changes = changes.into();
+        // A node that joins accepts only an entry that names its store.
+        let lacks_disk = |change: &MemberChange| matches!(change, MemberChange::AddLearner(member) if member.disk.0 == 0);
+        if changes.iter().any(lacks_disk) {
+            return self.reject(Some(token));
+        }
+        self.enqueue(Request::ChangeMembers { token, changes });
+    }
+
+    /// The newest membership that this node knows. `None` while a change is in progress, and on a
+    /// joining node that has received no membership yet.
+    #[must_use]
+    pub fn committed_members(&self) -> Option<Membership> {
+        let roster = self.protocol.rosters().pop()?;
+        let is_known =
+            roster.index > Index::ZERO || self.journal.metadata.members.contains(&self.id());
+        (is_known && roster.is_settled()).then_some(roster.members)
+    }
+
+    /// Hands the leadership to `to`, or else to the most up-to-date follower. Ends in
+    /// [`LogEvent::LeaderChanged`] or [`LogEvent::Rejected`].
+    pub fn transfer_leadership(&mut self, token: Token, to: Option<NodeId>) {
+        self.enqueue(Request::TransferLeadership { token, to });
+    }
+
+    #[cold]
+    fn reject(&mut self, token: Option<Token>) {
+        let reason = Reason::Impossible;
+        self.events.push_back(LogEvent::Rejected { token, reason });
+    }
+}
+
+/// A command that this node has appended.
+struct Proposal {
+    index: Index,
+    epoch: Epoch,
+    token: Token,
+}
+
+/// The node's state for a replicated log. It stays empty under the other contracts.
+#[derive(Default)]
+#[allow(unnameable_types, reason = "only a sealed trait mentions it")]
+pub struct LogState {
+    /// The last committed entry, of any kind, whose events are queued or taken.
+    delivered: (Index, Epoch),
+    /// The last command that the application has taken.
+    applied: (Index, Epoch),
+    /// Sorted by index.
+    proposals: VecDeque<Proposal>,
+    /// Confirmed reads that wait for an index, sorted by it.
+    reads: VecDeque<(Index, Token)>,
+    leader: Option<NodeId>,
+    /// Oldest first. Between steps there is at most one.
+    snapshots: Vec<(SnapshotId, Bytes)>,
+    pub(super) snapshot_orders: Vec<(NodeId, Box<Manifest>)>,
+    /// The last snapshot sent to each peer, and until when it counts as in flight.
+    transfers: BTreeMap<NodeId, (SnapshotId, Time)>,
+    bytes_since_snapshot: u64,
+    compact_bytes: u64,
+}
+
+impl LogState {
+    pub(super) fn new(snapshot: Option<(SnapshotId, Bytes)>, compact_bytes: u64) -> Self {
+        Self {
+            snapshots: Vec::from_iter(snapshot),
+            compact_bytes,
+            ..Self::default()
+        }
+    }
+
+    #[inline]
+    pub(super) fn translate(&mut self, event: Event, events: &mut VecDeque<LogEvent>) {
+        match event {
+            Event::Committed(run) => self.on_committed(run, events),
+            Event::Appended {
+                token,
+                first: index,
+                epoch,
+            } => {
+                let proposal = Proposal {
+                    index,
+                    epoch,
+                    token,
+                };
+                if self.proposals.back().is_none_or(|last| last.index <= index) {
+                    self.proposals.push_back(proposal);
+                } else {
+                    // Proposals of an earlier leadership are still undecided.
+                    let position = self.proposals.partition_point(|other| other.index <= index);
+                    self.proposals.insert(position, proposal);
+                }
+            }
+            Event::ReadReady { token, index } => {
+                let position = self.reads.partition_point(|(other, _)| *other <= index);
+                self.reads.insert(position, (index, token));
+                self.release_reads(events);
+            }
+            Event::LeaderChanged { epoch, leader } => {
+                self.leader = leader;
+                events.push_back(LogEvent::LeaderChanged { epoch, leader });
+            }
+            Event::MembersChanged { members, .. } => {
+                events.push_back(LogEvent::MembersChanged(members))
+            }
+            Event::SendSnapshot { to, manifest } => self.snapshot_orders.push((to, manifest)),
+            Event::Restore(manifest) => self.on_restore(&manifest, events),
+            Event::Rejected { token, reason } => {
+                events.push_back(LogEvent::Rejected { token, reason })
+            }
+        }
+    }
+
+    #[inline]
+    fn on_committed(&mut self, run: Run, events: &mut VecDeque<LogEvent>) {
+        let (mut next, last) = (run.first(), run.last());
+        let has_commands = run.kind() == EntryKind::Command;
+        self.delivered = (last, run.epoch());
+        self.bytes_since_snapshot += (RUN_OVERHEAD + run.count() + run.payload_bytes()) as u64;
+        // Splits the run around this node's proposals. `token` belongs to the entry at `next`.
+        let mut token = None;
+        while let Some(proposal) = self
+            .proposals
+            .pop_front_if(|proposal| proposal.index <= last)
+        {
+            // An index and an epoch identify an entry.
+            if !has_commands || proposal.epoch != run.epoch() {
+                let reason = Reason::NotLeader { hint: self.leader };
+                events.push_back(LogEvent::Rejected {
+                    token: Some(proposal.token),
+                    reason,
+                });
+                continue;
+            }
+            if next < proposal.index
+                && let Some(commands) = run.cut(next..proposal.index)
+            {
+                events.push_back(LogEvent::Committed {
+                    commands,
+                    token: None,
+                });
+            }
+            (next, token) = (proposal.index, Some(proposal.token));
+            if next < last
+                && let Some(commands) = run.cut(next..next.next())
+            {
+                events.push_back(LogEvent::Committed { commands, token });
+                (next, token) = (next.next(), None);
+            }
+        }
+        let rest = if next == run.first() {
+            Some(run)
+        } else {
+            run.cut(next..last.next())
+        };
+        if has_commands && let Some(commands) = rest {
+            events.push_back(LogEvent::Committed { commands, token });
+        }
+        self.release_reads(events);
+        // A large state is saved less often, so that snapshots take at most half of the writes.
+        let is_outgrown = |(_, state): &(_, Bytes)| self.bytes_since_snapshot > state.len() as u64;
+        if self.bytes_since_snapshot > self.compact_bytes
+            && self.snapshots.last().is_none_or(is_outgrown)
+        {
+            self.bytes_since_snapshot = 0;
+            events.push_back(LogEvent::SnapshotDue);
+        }
+    }
+
+    #[cold]
+    fn on_restore(&mut self, manifest: &Manifest, events: &mut VecDeque<LogEvent>) {
+        let (index, state) = (manifest.index, self.snapshot(manifest.id));
+        let state = state.expect("an adopted snapshot is kept until the end of the step");
+        self.delivered = (index, manifest.epoch);
+        events.push_back(LogEvent::Restore { index, state });
+        while let Some(Proposal { token, .. }) = self
+            .proposals
+            .pop_front_if(|proposal| proposal.index <= index)
+        {
+            events.push_back(LogEvent::OutcomeUnknown { token });
+        }
+        self.release_reads(events);
+    }
+
+    #[inline]
+    fn release_reads(&mut self, events: &mut VecDeque<LogEvent>) {
+        while let Some((_, token)) = self
+            .reads
+            .pop_front_if(|(index, _)| *index <= self.delivered.0)
+        {
+            events.push_back(LogEvent::ReadReady { token });
+        }
+    }
+
+    /// After a `Restore`, `applied` is behind the protocol's snapshot, so another snapshot of the
+    /// same state is ignored.
+    #[inline]
+    pub(super) fn on_taken(&mut self, event: &LogEvent) {
+        if let LogEvent::Committed { commands, .. } = event {
+            self.applied = (commands.last(), commands.epoch());
+        }
+    }
+
+    pub(super) fn snapshot(&self, id: SnapshotId) -> Option<Bytes> {
+        let (_, state) = self.snapshots.iter().find(|(other, _)| *other == id)?;
+        Some(state.clone())
+    }
+
+    pub(super) fn add_snapshot(&mut self, id: SnapshotId, state: Bytes) {
+        self.snapshots.push((id, state));
+        self.bytes_since_snapshot = 0;
+    }
+
+    pub(super) fn drop_old_snapshots(&mut self) {
+        self.snapshots
+            .drain(..self.snapshots.len().saturating_sub(1));
+    }
+
+    #[inline]
+    pub(super) fn has_snapshot_work(&self) -> bool {
+        !self.snapshot_orders.is_empty() || self.snapshots.len() > 1
+    }
+
+    /// Returns false if the snapshot may still be in flight to `peer`, at 1 MB per second. The
+    /// protocols repeat their order until it has arrived, and copies would clog a slow link.
+    pub(super) fn begin_transfer(&mut self, peer: NodeId, manifest: &Manifest, now: Time) -> bool {
+        let previous = self.transfers.get(&peer);
+        if previous.is_some_and(|(id, until)| *id == manifest.id && now < *until) {
+            return false;
+        }
+        self.transfers.insert(
+            peer,
+            (manifest.id, now + Duration::from_micros(manifest.size)),
+        );
+        true
+    }
+}

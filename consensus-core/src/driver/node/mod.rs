@@ -1,0 +1,305 @@
+//! One node of any of the five protocols, without threads, sockets or a clock.
+//!
+//! You give a [`Node`] a [`Store`], and then pass in time, messages and requests. It gives back
+//! messages and events. Each protocol crate re-exports these types and has a complete program in
+//! `examples/standalone.rs`. Snapshots and membership are in `docs/guides/own-transport.md`.
+
+mod adapter;
+mod conformance;
+mod error;
+mod journal;
+mod log;
+mod peers;
+mod step;
+mod store;
+#[cfg(feature = "wal")]
+mod wal_store;
+
+pub use adapter::{EventOf, NodeProtocol};
+pub use conformance::{StoreViolation, check_store};
+pub use error::{DropReason, NodeError};
+pub use log::LogEvent;
+pub use store::{MemoryStore, Store, StoreError};
+#[cfg(feature = "wal")]
+pub use wal_store::WalStore;
+
+use crate::{
+    Lsn, Members, NodeId, Protocol, Stepper, Time, Timers, admission::OwnDisk,
+    contract::replicated_log::Manifest, hot_vec,
+};
+use adapter::{Adapter as _, DirectRequest};
+use alloc::{boxed::Box, collections::VecDeque, string::ToString, vec::Vec};
+use bytes::Bytes;
+use core::{fmt, time::Duration};
+use journal::{Contents, Journal, Metadata};
+use log::LogState;
+use peers::Peers;
+
+/// The pace of a compaction on a node that has no other reason to step.
+const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The options of a [`Node`]. Where the other defaults will do, pass the protocol's options instead.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeOptions<O> {
+    /// The protocol's options. Those that configure its built-in service do not apply, because a
+    /// `Node` runs no service.
+    pub protocol: O,
+    /// The store is compacted when it exceeds both this size and twice its live data. A replicated
+    /// log asks for a snapshot after this many bytes of entries. Default: 4 MiB.
+    pub compact_bytes: u64,
+    /// Varies the random timeouts, which already differ between nodes and restarts. Default: 0.
+    pub seed: u64,
+}
+
+impl<O> From<O> for NodeOptions<O> {
+    fn from(protocol: O) -> Self {
+        Self {
+            protocol,
+            compact_bytes: 4 << 20,
+            seed: 0,
+        }
+    }
+}
+
+/// An input that waits for the next step.
+enum Queued<P: Protocol> {
+    Message(NodeId, Bytes),
+    Request(P::Request),
+    Snapshot(Box<Manifest>, Bytes),
+    Unreachable(NodeId),
+    Start,
+}
+
+/// A protocol together with its store and its timers.
+///
+/// [`create`](Self::create) it once, and [`open`](Self::open) it after each restart. Then repeat:
+///
+/// 1. Pass in the messages that have arrived ([`receive`](Self::receive)) and your requests
+///    ([`propose`](Self::propose) for a replicated log, otherwise [`request`](Self::request)).
+/// 2. Call [`step`](Self::step), which writes to the store and sends messages.
+/// 3. Handle every [`next_event`](Self::next_event), in order.
+/// 4. Wait for the next input, or until the [`deadline`](Self::deadline).
+///
+/// There is no shutdown: dropping a node is as safe as a crash.
+pub struct Node<P: NodeProtocol, S> {
+    protocol: P,
+    stepper: Stepper<P>,
+    journal: Journal<S>,
+    peers: Peers,
+    log: LogState,
+    timers: Timers<P::Timer>,
+    inputs: Vec<Queued<P>>,
+    events: VecDeque<EventOf<P>>,
+    now: Time,
+    /// When the buffered lazy records must be written.
+    write_deadline: Option<Time>,
+    /// The protocol is rewriting its live records before this LSN.
+    reclaim_target: Option<Lsn>,
+    rng_state: u64,
+    is_stopped: bool,
+}
+
+impl<P: NodeProtocol, S: Store> Node<P, S> {
+    /// Creates node `id` of a new cluster on a blank store. All `members` must be given the same
+    /// list.
+    ///
+    /// Never call this for a node that has lost its store, because it has forgotten its votes.
+    /// Peers that have heard from the old store drop the messages of the new one.
+    ///
+    /// # Errors
+    /// If the store is not blank or fails, or if the members or options are invalid.
+    pub fn create(
+        id: NodeId,
+        members: &[NodeId],
+        store: S,
+        options: impl Into<NodeOptions<P::Options>>,
+    ) -> Result<Self, NodeError> {
+        if !members.contains(&id) {
+            return Err(NodeError::Config(alloc::format!(
+                "the members must include node {id}"
+            )));
+        }
+        let metadata = Metadata::new(P::NAME, id, store.id(), members);
+        Self::format(metadata, store, options.into())
+    }
+
+    /// Restarts node `id` from its store. The first events rebuild the application's state.
+    ///
+    /// # Errors
+    /// If the store is blank, damaged or another node's, if it fails, or if the options are invalid.
+    pub fn open(
+        id: NodeId,
+        store: S,
+        options: impl Into<NodeOptions<P::Options>>,
+    ) -> Result<Self, NodeError> {
+        let options = options.into();
+        let (journal, contents) = Journal::open(store, options.compact_bytes)?;
+        let Metadata { node, protocol, .. } = &journal.metadata;
+        if *node != id || protocol != P::NAME {
+            return Err(NodeError::ForeignStore {
+                node: *node,
+                protocol: protocol.clone(),
+            });
+        }
+        Self::start(journal, contents, &options)
+    }
+
+    fn format(
+        metadata: Metadata,
+        store: S,
+        options: NodeOptions<P::Options>,
+    ) -> Result<Self, NodeError> {
+        if metadata.node.0 == 0 || metadata.members.contains(&NodeId(0)) {
+            return Err(NodeError::Config("node IDs start at 1".into()));
+        }
+        if metadata.disk.0 == 0 {
+            return Err(NodeError::Config(
+                "the store's ID must be random, not zero".into(),
+            ));
+        }
+        let journal = Journal::create(store, metadata, options.compact_bytes)?;
+        Self::start(journal, Contents::default(), &options)
+    }
+
+    fn start(
+        mut journal: Journal<S>,
+        contents: Contents,
+        options: &NodeOptions<P::Options>,
+    ) -> Result<Self, NodeError> {
+        let metadata = &mut journal.metadata;
+        let boot = metadata.boot.0.checked_add(1);
+        metadata.boot.0 = boot.ok_or(NodeError::Damaged("the boot number is out of range"))?;
+        let members = Members::new(metadata.members.iter().copied())
+            .map_err(|error| NodeError::Config(error.to_string()))?;
+        let config =
+            P::config(&options.protocol, &members, metadata.node).map_err(NodeError::Config)?;
+        let mut settings = P::cluster_settings(&options.protocol);
+        metadata.pin_settings(&settings)?;
+        let mut protocol = P::recover(config, metadata.boot, contents.decode_records()?)?;
+        if protocol.snapshot() != contents.snapshot.as_ref().map(|(id, _)| *id) {
+            return Err(NodeError::Damaged("the snapshot does not match the log"));
+        }
+        let disk = if members.contains(metadata.node) {
+            let ids: Vec<_> = members.iter().map(|node| node.to_string()).collect();
+            settings.push(("members", ids.join(",")));
+            OwnDisk::initial(metadata.disk)
+        } else {
+            OwnDisk::replacement(metadata.disk)
+        };
+        protocol.set_own_disk(disk);
+        let peers = Peers::new(metadata.node, disk, settings, &protocol);
+        let incarnation = u64::from(metadata.node.0) << 48 | u64::from(metadata.boot.0) << 16;
+        // The boot number must be durable before a ballot or a transaction ID contains it.
+        journal.write_metadata()?;
+        Ok(Self {
+            protocol,
+            stepper: Stepper::new(journal.last_lsn()),
+            journal,
+            peers,
+            log: LogState::new(contents.snapshot, options.compact_bytes),
+            timers: Timers::default(),
+            inputs: alloc::vec![Queued::Start],
+            events: VecDeque::new(),
+            now: Time::ZERO,
+            write_deadline: None,
+            reclaim_target: None,
+            rng_state: options.seed ^ incarnation,
+            is_stopped: false,
+        })
+    }
+
+    /// Queues a message for the next step. Your transport must have authenticated `from`. It may
+    /// lose, repeat and reorder messages, but not alter them.
+    #[inline]
+    pub fn receive(&mut self, from: NodeId, message: impl Into<Bytes>) {
+        hot_vec::push(&mut self.inputs, Queued::Message(from, message.into()));
+    }
+
+    /// Queues a request of Paxos or of a commit protocol for the next step.
+    #[inline]
+    pub fn request(&mut self, request: P::Request)
+    where
+        P::Request: DirectRequest,
+    {
+        self.enqueue(request);
+    }
+
+    #[inline]
+    fn enqueue(&mut self, request: P::Request) {
+        hot_vec::push(&mut self.inputs, Queued::Request(request));
+    }
+
+    /// Reports a lost connection to `peer`. Optional: it only saves waiting for a timeout.
+    pub fn report_unreachable(&mut self, peer: NodeId) {
+        self.inputs.push(Queued::Unreachable(peer));
+    }
+
+    /// Takes the oldest event: a [`LogEvent`] of a replicated log, or else the `Event` of the
+    /// protocol's [contract](crate::contract).
+    #[inline]
+    pub fn next_event(&mut self) -> Option<EventOf<P>> {
+        let event = self.events.pop_front()?;
+        P::Event::on_taken(&event, &mut self.log);
+        Some(event)
+    }
+
+    /// When to call [`step`](Self::step) if no input arrives. It is already due while inputs are
+    /// queued, and `None` if the node is idle.
+    #[inline]
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        if !self.inputs.is_empty() {
+            return Some(self.now.since(Time::ZERO));
+        }
+        let reclaim = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);
+        let earlier = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
+        let deadline = earlier(self.timers.next(), earlier(self.write_deadline, reclaim))?;
+        Some(deadline.since(Time::ZERO))
+    }
+
+    /// This node's ID.
+    #[must_use]
+    pub const fn id(&self) -> NodeId {
+        self.journal.metadata.node
+    }
+
+    /// The leader or coordinator, as far as this node knows.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        self.protocol.leader()
+    }
+
+    /// The protocol's status, for operators.
+    #[must_use]
+    pub fn status(&self) -> P::Status {
+        self.protocol.status()
+    }
+
+    /// For each peer whose messages were dropped since the start: how many, and the latest reason.
+    /// A count that keeps growing needs an operator.
+    pub fn dropped(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
+        self.peers.dropped()
+    }
+
+    /// The store.
+    #[must_use]
+    pub const fn store(&self) -> &S {
+        &self.journal.store
+    }
+
+    /// Stops the node as a crash would, and returns its store.
+    #[must_use]
+    pub fn into_store(self) -> S {
+        self.journal.store
+    }
+}
+
+impl<P: NodeProtocol, S> fmt::Debug for Node<P, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("id", &self.journal.metadata.node)
+            .field("status", &self.protocol.status())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,245 @@
+//! The header of a node's messages, and the checks that a handshake would otherwise make.
+//!
+//! A message is a header, a kind byte and a body. The header has a format version, the sender with
+//! its [`Claim`] and its settings, and the receiver with the disk by which the sender knows it.
+//! Headers rarely change, so a receiver only compares the bytes with the last header it accepted.
+
+use super::{
+    DropReason,
+    journal::{BUFFER_BYTES, Metadata},
+};
+use crate::{
+    Algorithm, DecodeError, Decoder, DiskId, Field, Index, NodeId,
+    admission::{Claim, OwnDisk, PeerHistory, Roster, Standing, admit},
+    options::conflicting_setting,
+};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use bytes::Bytes;
+
+const VERSION: u8 = 1;
+
+/// The body is a message of the protocol.
+pub(super) const PROTOCOL: u8 = 1;
+/// The body is a manifest, followed by the application's state.
+pub(super) const SNAPSHOT: u8 = 2;
+
+#[derive(Default)]
+struct Peer {
+    id: NodeId,
+    /// The last accepted header. Empty if the next one must be checked.
+    incoming_header: Vec<u8>,
+    /// Empty if it must be encoded again.
+    outgoing_header: Vec<u8>,
+    /// The strongest claim of the disk that was last admitted.
+    claim: Option<Claim>,
+    /// That disk, while it is still admitted. A response names it, so that the peer's next disk
+    /// cannot take the response as its own.
+    disk: Option<DiskId>,
+}
+
+impl Peer {
+    fn admits(&self, claim: &Claim, rosters: Option<&[Roster]>, metadata: &Metadata) -> bool {
+        let history = PeerHistory::new(metadata.bootstrap_disk(self.id), self.claim.as_ref());
+        admit(rosters, self.id, claim, history).is_ok()
+    }
+}
+
+pub(super) struct Peers {
+    node: NodeId,
+    disk: OwnDisk,
+    standing: Standing,
+    settings: Vec<(String, String)>,
+    peers: Vec<Peer>,
+    rosters_version: u64,
+    /// The rosters have changed since `standing` was computed.
+    pub(super) is_standing_stale: bool,
+    dropped: BTreeMap<NodeId, (u64, DropReason)>,
+    buffer: Vec<u8>,
+}
+
+fn rosters<P: Algorithm>(protocol: &P) -> Option<Vec<Roster>> {
+    P::HAS_ROSTERS.then(|| protocol.rosters())
+}
+
+impl Peers {
+    pub(super) fn new<P: Algorithm>(
+        node: NodeId,
+        disk: OwnDisk,
+        mut settings: Vec<(&str, String)>,
+        protocol: &P,
+    ) -> Self {
+        settings.insert(0, ("protocol", P::NAME.into()));
+        let settings = settings
+            .into_iter()
+            .map(|(name, value)| (name.into(), value));
+        Self {
+            node,
+            disk,
+            standing: Claim::of(disk, &protocol.rosters()).standing,
+            settings: settings.collect(),
+            peers: Vec::new(),
+            rosters_version: protocol.rosters_version(),
+            is_standing_stale: false,
+            dropped: BTreeMap::new(),
+            buffer: Vec::new(),
+        }
+    }
+
+    fn position(&mut self, id: NodeId) -> usize {
+        let known = self.peers.iter().position(|peer| peer.id == id);
+        known.unwrap_or_else(|| {
+            self.peers.push(Peer {
+                id,
+                ..Peer::default()
+            });
+            self.peers.len() - 1
+        })
+    }
+
+    /// Returns a buffer that holds the start of a message, for the caller to append the body.
+    #[inline]
+    pub(super) fn begin_message(&mut self, to: NodeId, kind: u8) -> &mut Vec<u8> {
+        self.buffer.clear();
+        match self.peers.iter().find(|peer| peer.id == to) {
+            Some(peer) if !peer.outgoing_header.is_empty() => {
+                self.buffer.extend_from_slice(&peer.outgoing_header)
+            }
+            _ => self.encode_header(to),
+        }
+        self.buffer.push(kind);
+        &mut self.buffer
+    }
+
+    pub(super) fn shrink_buffer(&mut self) {
+        self.buffer.clear();
+        self.buffer.shrink_to(BUFFER_BYTES);
+    }
+
+    #[cold]
+    fn encode_header(&mut self, to: NodeId) {
+        let position = self.position(to);
+        let (peer, out) = (&mut self.peers[position], &mut self.buffer);
+        out.push(VERSION);
+        (self.node, self.disk.id()).put(out);
+        match self.standing {
+            Standing::Initial => out.push(0),
+            Standing::Joining => out.push(1),
+            Standing::Added(index) => {
+                out.push(2);
+                index.put(out);
+            }
+        }
+        self.settings.put(out);
+        (to, peer.disk).put(out);
+        peer.outgoing_header.clone_from(out);
+    }
+
+    /// The length of the header of `message`, if the same header was already accepted.
+    #[inline]
+    pub(super) fn known_header(&self, from: NodeId, message: &[u8]) -> Option<usize> {
+        let header = &self
+            .peers
+            .iter()
+            .find(|peer| peer.id == from)?
+            .incoming_header;
+        (!header.is_empty() && message.starts_with(header)).then_some(header.len())
+    }
+
+    /// Checks a new header, and returns its length and the sender's claim.
+    pub(super) fn check_header(
+        &mut self,
+        from: NodeId,
+        message: &Bytes,
+        protocol: &impl Algorithm,
+        metadata: &Metadata,
+    ) -> Result<(usize, Claim), DropReason> {
+        let (input, what) = (&mut Decoder::new(message.clone()), "header");
+        match input.byte(what)? {
+            VERSION => {}
+            kind => return Err(DecodeError::UnknownKind { kind, what }.into()),
+        }
+        let (sender, disk): (NodeId, DiskId) = Field::take(input)?;
+        let standing = match input.byte(what)? {
+            0 => Standing::Initial,
+            1 => Standing::Joining,
+            2 => Standing::Added(Index::take(input)?),
+            kind => return Err(DecodeError::UnknownKind { kind, what }.into()),
+        };
+        let settings: Vec<(String, String)> = Field::take(input)?;
+        let (receiver, receiver_disk): (NodeId, Option<DiskId>) = Field::take(input)?;
+        if sender != from || receiver != self.node || sender == receiver {
+            return Err(DropReason::Misrouted);
+        }
+        let settings = BTreeMap::from_iter(settings);
+        for (name, value) in &self.settings {
+            if let Some((name, _)) = conflicting_setting(name, value, &settings) {
+                return Err(DropReason::SettingDiffers(name.into()));
+            }
+        }
+
+        let (position, claim) = (self.position(from), Claim::new(disk, standing));
+        let peer = &mut self.peers[position];
+        if !peer.admits(&claim, rosters(protocol).as_deref(), metadata) {
+            return Err(DropReason::SenderReplaced);
+        }
+        // Messages are reordered, and a late one must not weaken the evidence against older disks.
+        let is_stronger =
+            |old: &Claim| old.disk == disk && old.standing.listed_at() > standing.listed_at();
+        if !peer.claim.as_ref().is_some_and(is_stronger) {
+            peer.claim = Some(claim.clone());
+        }
+        peer.disk = Some(disk);
+        peer.outgoing_header.clear();
+        peer.incoming_header.clear();
+        // Checked last, or two nodes that each know the other's old disk would never learn better.
+        if receiver_disk.is_some_and(|disk| disk != self.disk.id()) {
+            return Err(DropReason::ReceiverReplaced);
+        }
+        let length = message.len() - input.remaining();
+        peer.incoming_header.extend_from_slice(&message[..length]);
+        Ok((length, claim))
+    }
+
+    /// Applies the admission rule again if the membership has changed.
+    #[inline]
+    pub(super) fn follow_rosters<P: Algorithm>(&mut self, protocol: &P, metadata: &Metadata) {
+        if P::HAS_ROSTERS && protocol.rosters_version() != self.rosters_version {
+            self.on_rosters_changed(protocol, metadata);
+        }
+    }
+
+    #[cold]
+    fn on_rosters_changed(&mut self, protocol: &impl Algorithm, metadata: &Metadata) {
+        (self.rosters_version, self.is_standing_stale) = (protocol.rosters_version(), true);
+        let rosters = protocol.rosters();
+        for peer in &mut self.peers {
+            let claim = peer.claim.as_ref();
+            let admitted = claim.filter(|claim| peer.admits(claim, Some(&rosters), metadata));
+            peer.disk = admitted.map(|claim| claim.disk);
+            peer.incoming_header.clear();
+            peer.outgoing_header.clear();
+        }
+    }
+
+    /// Updates this node's claim. All of the protocol's records must be durable.
+    #[cold]
+    pub(super) fn update_standing(&mut self, protocol: &impl Algorithm) {
+        self.standing = Claim::of(self.disk, &protocol.rosters()).standing;
+        self.is_standing_stale = false;
+        for peer in &mut self.peers {
+            peer.outgoing_header.clear();
+        }
+    }
+
+    #[cold]
+    pub(super) fn count_drop(&mut self, from: NodeId, reason: DropReason) {
+        let count = self.dropped.get(&from).map_or(0, |(count, _)| *count);
+        self.dropped.insert(from, (count + 1, reason));
+    }
+
+    pub(super) fn dropped(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
+        self.dropped
+            .iter()
+            .map(|(peer, (count, reason))| (*peer, *count, reason))
+    }
+}

@@ -1,0 +1,88 @@
+//! The storage interface of a node, and its implementation in memory.
+
+use crate::DiskId;
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use bytes::Bytes;
+use core::sync::atomic::{AtomicUsize, Ordering};
+
+/// Any error of a [`Store`].
+pub type StoreError = Box<dyn core::error::Error + Send + Sync>;
+
+/// All durable state of one [`Node`](super::Node): a numbered sequence of opaque blocks.
+///
+/// A table from integers to byte strings is enough. Only one node may use it at a time. Test an
+/// implementation with [`check_store`](super::check_store).
+pub trait Store {
+    /// A nonzero number that was drawn at random when the store was created, and never changes.
+    /// Peers use it to tell a wiped store from the original.
+    fn id(&self) -> DiskId;
+
+    /// Returns the blocks with their numbers, in ascending order. Released blocks may be among them.
+    ///
+    /// # Errors
+    /// If a block is unreadable or corrupt. Never omit a block whose `append` has succeeded.
+    fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError>;
+
+    /// Adds a block, and returns once **it and all earlier blocks would survive a power loss**.
+    /// Numbers start at 1 and have no gaps.
+    ///
+    /// # Errors
+    /// The node stops. After an error or a crash, the block must be either complete or absent.
+    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError>;
+
+    /// Deletes the blocks whose numbers are below `before`, which never includes the newest. This
+    /// need be neither atomic nor durable.
+    ///
+    /// # Errors
+    /// The node stops.
+    fn release(&mut self, before: u64) -> Result<(), StoreError>;
+}
+
+/// A [`Store`] for tests and examples whose nodes share one process. It outlives its node through
+/// [`Node::into_store`](super::Node::into_store). Its ID is unique only within the process.
+// Not `Clone`: a node that restarts on an older copy has forgotten its votes.
+#[derive(Debug)]
+pub struct MemoryStore {
+    id: DiskId,
+    blocks: VecDeque<(u64, Bytes)>,
+}
+
+impl MemoryStore {
+    /// Creates a blank store.
+    #[must_use]
+    pub fn new() -> Self {
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(1);
+        Self {
+            id: DiskId(NEXT_ID.fetch_add(1, Ordering::Relaxed) as u128),
+            blocks: VecDeque::new(),
+        }
+    }
+}
+
+impl Default for MemoryStore {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Store for MemoryStore {
+    fn id(&self) -> DiskId {
+        self.id
+    }
+
+    fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        Ok(self.blocks.iter().cloned().collect())
+    }
+
+    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
+        self.blocks
+            .push_back((number, Bytes::copy_from_slice(block)));
+        Ok(())
+    }
+
+    fn release(&mut self, before: u64) -> Result<(), StoreError> {
+        let count = self.blocks.partition_point(|(number, _)| *number < before);
+        self.blocks.drain(..count);
+        Ok(())
+    }
+}
