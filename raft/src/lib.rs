@@ -212,3 +212,23 @@ pub use status::{Peer, Role, Status};
 #[cfg(feature = "faults")]
 #[deprecated(note = "renamed to `PlantedBug`")]
 pub type Fault = PlantedBug;
+
+// With these, a program needs no other dependency.
+#[doc(no_inline)]
+pub use bytes::Bytes;
+pub use consensus_core;
+#[cfg(feature = "wal")]
+pub use consensus_core::node::WalStore;
+pub use consensus_core::{
+    DiskId, Epoch, Index, NodeId, Protocol, Token,
+    contract::replicated_log::{Member, MemberChange, Membership, Reason},
+    log::{Commands, Run},
+    node::{
+        DropReason, LogEvent, MemoryStore, NodeError, NodeOptions, Store, StoreError,
+        StoreViolation, check_store,
+    },
+};
+
+/// A node that runs [`Raft`] on the [`Store`] `S`. Its methods are those of
+/// [`consensus_core::node::Node`].
+pub type Node<S> = consensus_core::node::Node<Raft, S>;

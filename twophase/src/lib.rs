@@ -289,3 +289,24 @@ pub use node::{Timer, TwoPhase};
 pub use record::Record;
 pub use replicated::{ReplicatedCoordinator, ReplicatedTwoPhase};
 pub use status::{Refused, Status};
+
+// With these, a program needs no other dependency.
+#[doc(no_inline)]
+pub use bytes::Bytes;
+pub use consensus_core;
+#[cfg(feature = "wal")]
+pub use consensus_core::node::WalStore;
+pub use consensus_core::{
+    DiskId, NodeId, Protocol, Token,
+    contract::atomic_commit::{
+        AbortReason, Event, Kept, Outcome, Reason, Request, Transaction, Vote,
+    },
+    node::{
+        DropReason, MemoryStore, NodeError, NodeOptions, Store, StoreError, StoreViolation,
+        check_store,
+    },
+};
+
+/// A node that runs [`TwoPhase`] on the [`Store`] `S`. Its methods are those of
+/// [`consensus_core::node::Node`].
+pub type Node<S> = consensus_core::node::Node<TwoPhase, S>;

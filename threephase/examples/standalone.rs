@@ -1,0 +1,89 @@
+//! Node 1 coordinates a transfer from node 2 to node 3, and crashes before they learn the outcome.
+//! They finish the transfer without it.
+
+use std::{collections::BTreeMap, time::Duration};
+use threephase::{
+    Event, Kept, MemoryStore, Mode, Node, NodeError, NodeId, Options, Request, Token, Transaction,
+    Vote,
+};
+
+/// The committed amounts of one account. Keyed by transaction, because a commit may be repeated.
+type Ledger = BTreeMap<Transaction, i8>;
+type Cluster = BTreeMap<NodeId, (Node<MemoryStore>, Ledger)>;
+
+fn main() -> Result<(), NodeError> {
+    // The default mode is not atomic in a partition.
+    let options = Options {
+        mode: Mode::Quorum,
+        ..Options::default()
+    };
+    let members = [1, 2, 3].map(NodeId);
+    let (mut cluster, mut now) = (Cluster::new(), Duration::ZERO);
+    for id in members {
+        let node = Node::create(id, &members, MemoryStore::new(), options.clone())?;
+        cluster.insert(id, (node, Ledger::new()));
+    }
+    let part = |node, amount: i8| (NodeId(node), vec![amount as u8].into());
+    let (token, work) = (Token(1), vec![part(2, -10), part(3, 10)]);
+    let (coordinator, _) = cluster.get_mut(&NodeId(1)).expect("it is running");
+    coordinator.request(Request::Begin { token, work });
+    while cluster[&NodeId(2)].0.status().in_doubt.is_empty() {
+        tick(&mut cluster, &mut now)?;
+    }
+
+    // The coordinator counts the votes and sends its pre-commit, but crashes before it decides.
+    tick(&mut cluster, &mut now)?;
+    let (crashed, _) = cluster.remove(&NodeId(1)).expect("it is running");
+    run(&mut cluster, &mut now)?;
+    check("finished without the coordinator", &cluster, [-10, 10], 0);
+
+    let restarted = Node::open(NodeId(1), crashed.into_store(), options)?;
+    cluster.insert(NodeId(1), (restarted, Ledger::new()));
+    run(&mut cluster, &mut now)?;
+    check("after its restart", &cluster, [-10, 10], 0);
+    Ok(())
+}
+
+fn check(stage: &str, cluster: &Cluster, balances: [i8; 2], in_doubt: usize) {
+    for (id, balance) in [2, 3].map(NodeId).into_iter().zip(balances) {
+        let (node, ledger) = &cluster[&id];
+        assert_eq!(ledger.values().sum::<i8>(), balance);
+        assert_eq!(node.status().in_doubt.len(), in_doubt);
+        println!("{stage}: node {id} has {balance}, with {in_doubt} in doubt");
+    }
+}
+
+/// Runs the nodes for five seconds of simulated time. Messages to a stopped node are lost.
+fn run(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
+    (0..500).try_for_each(|_| tick(cluster, now))
+}
+
+fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
+    *now += Duration::from_millis(10);
+    let mut network = Vec::new();
+    for (id, (node, ledger)) in cluster.iter_mut() {
+        node.step(*now, |to, bytes| network.push((*id, to, bytes.to_vec())))?;
+        while let Some(event) = node.next_event() {
+            // The ledger is only in memory, so the node replays the commits after a restart.
+            let kept = Kept::Log;
+            match event {
+                Event::Prepare { transaction, work } => {
+                    let vote = Vote::Yes { redo: work };
+                    node.request(Request::Vote { transaction, vote });
+                }
+                Event::Commit { transaction, redo } => {
+                    ledger.insert(transaction, redo[0] as i8);
+                    node.request(Request::Done { transaction, kept });
+                }
+                Event::Abort { transaction } => node.request(Request::Done { transaction, kept }),
+                _ => {}
+            }
+        }
+    }
+    for (from, to, bytes) in network {
+        if let Some((node, _)) = cluster.get_mut(&to) {
+            node.receive(from, bytes);
+        }
+    }
+    Ok(())
+}
