@@ -1,0 +1,349 @@
+//! Compares the cost of a command under `Node` with that under a bare `Stepper`:
+//! `cargo run --release -p bench --example node_cost [PAIRS]`.
+//!
+//! Three nodes share one thread. Both drivers encode their messages, keep timers, and write the
+//! same records to a `MemoryStore`. Neither compacts. The ratio is the median of alternating runs.
+
+use bytes::Bytes;
+use consensus_core::{
+    Algorithm, Boot, Input, Lsn, Members, NodeId, Outlet, Stepper, Time, Timers, Token, Wire,
+    contract::{atomic_commit, register, replicated_log},
+    log::{Commands, EntryKind},
+    node::{EventOf, LogEvent, MemoryStore, Node, NodeOptions, NodeProtocol, Store as _},
+};
+use std::{
+    collections::VecDeque,
+    hint::black_box,
+    time::{Duration, Instant},
+};
+
+const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+const COMMANDS: u64 = 256;
+const PAYLOAD: &[u8] = &[7; 64];
+
+type Network = Vec<(NodeId, NodeId, Bytes)>;
+
+/// One workload for both drivers. The event handlers return the number of completed commands.
+trait Workload<P: NodeProtocol> {
+    fn request(number: u64) -> P::Request;
+    fn on_event(event: P::Event, respond: impl FnMut(P::Request)) -> u64;
+    fn submit(node: &mut Node<P, MemoryStore>, number: u64);
+    fn on_node_event(event: EventOf<P>, node: &mut Node<P, MemoryStore>) -> u64;
+}
+
+/// With `TRACKED`, each command has a token. Only `Node` matches tokens with committed entries.
+struct Appends<const TRACKED: bool>;
+
+impl<P, const TRACKED: bool> Workload<P> for Appends<TRACKED>
+where
+    P: Algorithm<Request = replicated_log::Request, Event = replicated_log::Event>,
+{
+    fn request(number: u64) -> P::Request {
+        replicated_log::Request::Propose {
+            token: TRACKED.then_some(Token(number)),
+            commands: Commands::one(PAYLOAD),
+        }
+    }
+    fn on_event(event: P::Event, _: impl FnMut(P::Request)) -> u64 {
+        match event {
+            replicated_log::Event::Committed(run) if run.kind() == EntryKind::Command => {
+                run.iter().map(apply).sum()
+            }
+            _ => 0,
+        }
+    }
+    fn submit(node: &mut Node<P, MemoryStore>, number: u64) {
+        match TRACKED {
+            true => node.propose(Token(number), PAYLOAD),
+            false => node.propose_batch(Commands::one(PAYLOAD)),
+        }
+    }
+    fn on_node_event(event: LogEvent, _: &mut Node<P, MemoryStore>) -> u64 {
+        match event {
+            LogEvent::Committed { commands, .. } => commands.iter().map(apply).sum(),
+            _ => 0,
+        }
+    }
+}
+
+fn apply(command: &[u8]) -> u64 {
+    black_box(command);
+    1
+}
+
+struct Writes;
+
+impl Workload<paxos::Paxos> for Writes {
+    fn request(number: u64) -> register::Request {
+        let instance = register::Instance {
+            key: number.to_be_bytes().to_vec().into(),
+            version: register::Version(1),
+        };
+        register::Request::Propose {
+            token: Token(number),
+            instance,
+            value: PAYLOAD.into(),
+        }
+    }
+    fn on_event(event: register::Event, _: impl FnMut(register::Request)) -> u64 {
+        matches!(event, register::Event::Chosen { token: Some(_), .. }).into()
+    }
+    fn submit(node: &mut paxos::Node<MemoryStore>, number: u64) {
+        node.request(Self::request(number));
+    }
+    fn on_node_event(event: register::Event, _: &mut paxos::Node<MemoryStore>) -> u64 {
+        Self::on_event(event, drop)
+    }
+}
+
+struct Transactions;
+
+impl<P> Workload<P> for Transactions
+where
+    P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event>,
+{
+    fn request(number: u64) -> P::Request {
+        atomic_commit::Request::Begin {
+            token: Token(number),
+            work: MEMBERS.map(|id| (id, PAYLOAD.into())).into(),
+        }
+    }
+    fn on_event(event: P::Event, mut respond: impl FnMut(P::Request)) -> u64 {
+        use atomic_commit::{Event, Kept, Outcome, Request, Vote};
+        match event {
+            Event::Prepare { transaction, work } => respond(Request::Vote {
+                transaction,
+                vote: Vote::Yes { redo: work },
+            }),
+            Event::Commit { transaction, .. } => respond(Request::Done {
+                transaction,
+                kept: Kept::Resource,
+            }),
+            Event::Ended { outcome, .. } => return (outcome == Outcome::Commit).into(),
+            _ => {}
+        }
+        0
+    }
+    fn submit(node: &mut Node<P, MemoryStore>, number: u64) {
+        node.request(<Self as Workload<P>>::request(number));
+    }
+    fn on_node_event(event: P::Event, node: &mut Node<P, MemoryStore>) -> u64 {
+        <Self as Workload<P>>::on_event(event, |request| node.request(request))
+    }
+}
+
+trait Driver<P: NodeProtocol> {
+    fn start(id: NodeId) -> Self;
+    fn known_leader(&self) -> Option<NodeId>;
+    fn submit<W: Workload<P>>(&mut self, number: u64);
+    fn deliver(&mut self, from: NodeId, message: Bytes);
+    /// Steps if there is anything to do, and returns the number of completed commands.
+    fn poll<W: Workload<P>>(&mut self, now: Duration, network: &mut Network) -> Option<u64>;
+}
+
+impl<P: NodeProtocol> Driver<P> for Node<P, MemoryStore> {
+    fn start(id: NodeId) -> Self {
+        let mut options = NodeOptions::from(P::Options::default());
+        options.compact_bytes = u64::MAX;
+        Self::create(id, &MEMBERS, MemoryStore::new(), options).expect("a blank store")
+    }
+    fn known_leader(&self) -> Option<NodeId> {
+        self.leader()
+    }
+    fn submit<W: Workload<P>>(&mut self, number: u64) {
+        W::submit(self, number);
+    }
+    fn deliver(&mut self, from: NodeId, message: Bytes) {
+        self.receive(from, message);
+    }
+    fn poll<W: Workload<P>>(&mut self, now: Duration, network: &mut Network) -> Option<u64> {
+        self.deadline().filter(|deadline| *deadline <= now)?;
+        let (id, mut completed) = (self.id(), 0);
+        let send = |to, bytes: &[u8]| network.push((id, to, Bytes::copy_from_slice(bytes)));
+        self.step(now, send).expect("memory does not fail");
+        while let Some(event) = self.next_event() {
+            completed += W::on_node_event(event, self);
+        }
+        Some(completed)
+    }
+}
+
+struct Bare<P: Algorithm> {
+    id: NodeId,
+    protocol: P,
+    stepper: Stepper<P>,
+    timers: Timers<P::Timer>,
+    inputs: Vec<Input<P>>,
+    events: VecDeque<P::Event>,
+    store: MemoryStore,
+    block: Vec<u8>,
+    blocks: u64,
+    message: Vec<u8>,
+}
+
+struct Output<'a, E> {
+    id: NodeId,
+    buffer: &'a mut Vec<u8>,
+    network: &'a mut Network,
+    events: &'a mut VecDeque<E>,
+}
+
+impl<M: Wire, E> Outlet<M, E> for Output<'_, E> {
+    fn message(&mut self, to: NodeId, message: M) {
+        self.buffer.clear();
+        message.encode(self.buffer);
+        self.network
+            .push((self.id, to, Bytes::copy_from_slice(self.buffer)));
+    }
+    fn event(&mut self, event: E) {
+        self.events.push_back(event);
+    }
+    fn release(&mut self, _: Lsn) {}
+}
+
+impl<P: NodeProtocol> Driver<P> for Bare<P> {
+    fn start(id: NodeId) -> Self {
+        let members = Members::new(MEMBERS).expect("distinct members");
+        let config = P::config(&P::Options::default(), &members, id).expect("valid defaults");
+        Self {
+            id,
+            protocol: P::recover(config, Boot(1), []).expect("a blank store"),
+            stepper: Stepper::new(Lsn::ZERO),
+            timers: Timers::default(),
+            inputs: vec![Input::Start],
+            events: VecDeque::new(),
+            store: MemoryStore::new(),
+            block: Vec::new(),
+            blocks: 0,
+            message: Vec::new(),
+        }
+    }
+    fn known_leader(&self) -> Option<NodeId> {
+        self.protocol.leader()
+    }
+    fn submit<W: Workload<P>>(&mut self, number: u64) {
+        self.inputs.push(Input::Request(W::request(number)));
+    }
+    fn deliver(&mut self, from: NodeId, message: Bytes) {
+        let message = Wire::decode(message).expect("a valid message");
+        self.inputs.push(Input::Receive { from, message });
+    }
+    fn poll<W: Workload<P>>(&mut self, now: Duration, network: &mut Network) -> Option<u64> {
+        let now = Time::ZERO + now;
+        while let Some(timer) = self.timers.pop(now) {
+            self.inputs.push(Input::Timer(timer));
+        }
+        self.inputs.first()?;
+        let mut output = Output {
+            id: self.id,
+            buffer: &mut self.message,
+            network,
+            events: &mut self.events,
+        };
+        while !self.inputs.is_empty() {
+            self.stepper
+                .step(&mut self.protocol, now, self.inputs.drain(..), &mut output);
+            let (last, is_forced, records) = self.stepper.take_records();
+            for record in records {
+                let start = self.block.len();
+                record.encode(&mut self.block);
+                self.block.extend_from_slice(&(start as u32).to_le_bytes());
+            }
+            if is_forced {
+                self.blocks += 1;
+                self.store
+                    .append(self.blocks, &self.block)
+                    .expect("memory does not fail");
+                self.block.clear();
+                self.inputs.push(Input::Durable(last));
+            }
+        }
+        for (timer, delay) in self.stepper.take_timers() {
+            match delay {
+                Some(delay) if self.id == NodeId(1) => self.timers.set(timer, now + *delay.start()),
+                Some(delay) => self.timers.set(timer, now + *delay.end()),
+                None => self.timers.cancel(timer),
+            }
+        }
+        let mut completed = 0;
+        while let Some(event) = self.events.pop_front() {
+            completed += W::on_event(event, |request| self.inputs.push(Input::Request(request)));
+        }
+        Some(completed)
+    }
+}
+
+/// Nanoseconds per command, summed over the three nodes.
+fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch: u64) -> f64 {
+    let (mut nodes, mut network) = (MEMBERS.map(D::start), Network::new());
+    let (mut now, mut completed) = (Duration::ZERO, [0; 3]);
+    let mut settle = |nodes: &mut [D; 3], elapsed| {
+        now += elapsed;
+        let mut is_busy = true;
+        while std::mem::take(&mut is_busy) {
+            for (node, completed) in nodes.iter_mut().zip(&mut completed) {
+                if let Some(count) = node.poll::<W>(now, &mut network) {
+                    (*completed, is_busy) = (*completed + count, true);
+                }
+            }
+            for (from, to, message) in network.drain(..) {
+                nodes[usize::from(to.0) - 1].deliver(from, message);
+            }
+        }
+    };
+    (0..100).for_each(|_| settle(&mut nodes, Duration::from_millis(10)));
+    let leader = nodes[0]
+        .known_leader()
+        .map_or(0, |id| usize::from(id.0) - 1);
+    let mut run = |first: u64| {
+        let start = Instant::now();
+        for number in first..first + COMMANDS {
+            nodes[leader].submit::<W>(number);
+            if (number + 1).is_multiple_of(batch) {
+                settle(&mut nodes, Duration::from_micros(10));
+            }
+        }
+        start.elapsed()
+    };
+    // The first run grows the buffers.
+    let [_, elapsed] = [0, COMMANDS].map(&mut run);
+    assert_eq!(completed[leader], 2 * COMMANDS);
+    elapsed.as_nanos() as f64 / COMMANDS as f64
+}
+
+fn compare<P: NodeProtocol, W: Workload<P>>(call: &str, pairs: usize) {
+    for batch in [1, 64] {
+        let pair = |_| {
+            (
+                measure::<P, W, Bare<P>>(batch),
+                measure::<P, W, Node<P, MemoryStore>>(batch),
+            )
+        };
+        let mut runs: Vec<_> = (0..pairs).map(pair).collect();
+        runs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
+        let (bare, node) = runs[pairs / 2];
+        println!(
+            "{:<11}{call:<14}{batch:>8}{bare:>12.0}{node:>9.0}{:>7.2}",
+            P::NAME,
+            node / bare
+        );
+    }
+}
+
+fn main() {
+    let Ok(pairs @ 1..) = std::env::args()
+        .nth(1)
+        .map_or(Ok(201), |pairs| pairs.parse::<usize>())
+    else {
+        eprintln!("error: the argument must be a positive number of pairs of runs");
+        std::process::exit(2);
+    };
+    println!("protocol   call          per step  Stepper ns  Node ns  ratio");
+    compare::<raft::Raft, Appends<true>>("propose", pairs);
+    compare::<raft::Raft, Appends<false>>("propose_batch", pairs);
+    compare::<multipaxos::MultiPaxos, Appends<true>>("propose", pairs);
+    compare::<multipaxos::MultiPaxos, Appends<false>>("propose_batch", pairs);
+    compare::<paxos::Paxos, Writes>("request", pairs);
+    compare::<twophase::TwoPhase, Transactions>("request", pairs);
+    compare::<threephase::ThreePhase, Transactions>("request", pairs);
+}

@@ -1,0 +1,298 @@
+//! One application for each contract, which checks every event against the cluster's history.
+
+use crate::cluster::{Application, MEMBERS, TestStore};
+use bytes::Bytes;
+use consensus_core::{
+    Algorithm, Decoder, Field, NodeId, Token,
+    contract::{
+        atomic_commit::{self, Kept, Outcome, Transaction, Vote},
+        register::{self, Instance, Version},
+        replicated_log,
+    },
+    log::Commands,
+    node::{LogEvent, Node},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn encode(value: &impl Field) -> Bytes {
+    let mut bytes = Vec::new();
+    value.put(&mut bytes);
+    bytes.into()
+}
+
+fn decode<T: Field>(bytes: &[u8]) -> T {
+    let mut input = Decoder::new(Bytes::copy_from_slice(bytes));
+    let value = T::take(&mut input).unwrap();
+    input.finish("value").unwrap();
+    value
+}
+
+pub(crate) trait Log:
+    Algorithm<Request = replicated_log::Request, Event = replicated_log::Event>
+{
+    /// Options under which a membership change is cheap enough to repeat hundreds of times.
+    fn cheap_changes() -> Self::Options {
+        Self::Options::default()
+    }
+}
+impl Log for raft::Raft {}
+impl Log for multipaxos::MultiPaxos {
+    fn cheap_changes() -> Self::Options {
+        multipaxos::Options {
+            alpha: 16,
+            ..Default::default()
+        }
+    }
+}
+
+/// The list of all committed commands.
+#[derive(Default)]
+pub(crate) struct List {
+    commands: Vec<u64>,
+    pub(crate) proposals: BTreeSet<u64>,
+    /// How many commands were committed when each read began.
+    reads: BTreeMap<Token, usize>,
+}
+
+#[derive(Default)]
+pub(crate) struct ListHistory {
+    commands: Vec<u64>,
+    rejected: BTreeSet<u64>,
+    acknowledged: usize,
+    pub(crate) unknown: usize,
+    pub(crate) reads: usize,
+    pub(crate) restores: usize,
+}
+
+impl List {
+    pub(crate) fn state(&self) -> Bytes {
+        encode(&self.commands)
+    }
+}
+
+impl<P: Log> Application<P> for List {
+    type History = ListHistory;
+
+    fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, history: &mut ListHistory) {
+        let [first, untracked, last, read] = [0, 1, 2, 3].map(|offset| 4 * number + offset);
+        node.propose(Token(first), &encode(&first));
+        node.propose_batch(Commands::one(&encode(&untracked)));
+        node.propose(Token(last), &encode(&last));
+        self.proposals.extend([first, last]);
+        node.read(Token(read));
+        self.reads.insert(Token(read), history.commands.len());
+    }
+
+    fn handle(
+        &mut self,
+        node: &mut Node<P, TestStore>,
+        event: LogEvent,
+        history: &mut ListHistory,
+    ) {
+        match event {
+            LogEvent::Committed { commands, token } => {
+                for command in commands.iter().map(decode::<u64>) {
+                    assert_eq!(token, self.proposals.take(&command).map(Token));
+                    assert!(!history.rejected.contains(&command));
+                    if history.commands.len() == self.commands.len() {
+                        assert!(!history.commands.contains(&command));
+                        history.commands.push(command);
+                    }
+                    assert_eq!(history.commands[self.commands.len()], command);
+                    self.commands.push(command);
+                }
+                history.acknowledged += usize::from(token.is_some());
+                // A snapshot that was not asked for, while later commands are queued.
+                if token.is_some_and(|token| token.0.is_multiple_of(28)) {
+                    node.snapshot(self.state()).unwrap();
+                }
+            }
+            LogEvent::SnapshotDue => node.snapshot(self.state()).unwrap(),
+            LogEvent::Restore { state, .. } => {
+                self.commands = decode(&state);
+                assert!(history.commands.starts_with(&self.commands));
+                history.restores += 1;
+            }
+            LogEvent::ReadReady { token } => {
+                assert!(self.commands.len() >= self.reads.remove(&token).unwrap());
+                history.reads += 1;
+            }
+            LogEvent::Rejected {
+                token: Some(token), ..
+            } => {
+                assert!(!history.commands.contains(&token.0));
+                history.rejected.extend(self.proposals.take(&token.0));
+            }
+            LogEvent::OutcomeUnknown { token } => {
+                assert!(self.proposals.remove(&token.0));
+                history.unknown += 1;
+            }
+            _ => {}
+        }
+    }
+
+    fn successes(history: &ListHistory) -> usize {
+        history.acknowledged / 2
+    }
+
+    fn has_caught_up(&self, history: &ListHistory) -> bool {
+        self.commands == history.commands
+    }
+}
+
+/// Competes for the versions of one register. It restarts at version 1, so a forgotten acceptance
+/// leads to a second value.
+#[derive(Default)]
+pub(crate) struct Register {
+    version: Version,
+    is_waiting: bool,
+}
+
+impl Application<paxos::Paxos> for Register {
+    type History = BTreeMap<Version, Bytes>;
+
+    fn submit(&mut self, node: &mut paxos::Node<TestStore>, number: u64, _: &mut Self::History) {
+        if !std::mem::replace(&mut self.is_waiting, true) {
+            let instance = Instance {
+                key: "key".into(),
+                version: self.version.next(),
+            };
+            node.request(register::Request::Propose {
+                token: Token(number),
+                instance,
+                value: encode(&number),
+            });
+        }
+    }
+
+    fn handle(
+        &mut self,
+        _: &mut paxos::Node<TestStore>,
+        event: register::Event,
+        history: &mut Self::History,
+    ) {
+        self.is_waiting &= matches!(event, register::Event::Chosen { token: None, .. });
+        match event {
+            register::Event::Chosen {
+                instance, value, ..
+            } => {
+                assert_eq!(
+                    *history.entry(instance.version).or_insert(value.clone()),
+                    value
+                );
+                self.version = self.version.max(instance.version);
+            }
+            register::Event::Superseded { by, .. } => {
+                self.version = self.version.max(by.previous())
+            }
+            _ => {}
+        }
+    }
+
+    fn successes(history: &Self::History) -> usize {
+        history.len()
+    }
+
+    fn has_caught_up(&self, _: &Self::History) -> bool {
+        !self.is_waiting
+    }
+}
+
+/// The work of all committed transactions, in each of which every node takes part.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    committed: BTreeSet<u64>,
+    prepared: BTreeSet<Transaction>,
+}
+
+#[derive(Default)]
+pub(crate) struct LedgerHistory {
+    work: BTreeMap<Transaction, u64>,
+    outcomes: BTreeMap<Transaction, Outcome>,
+    committed: BTreeSet<u64>,
+}
+
+impl LedgerHistory {
+    fn decide(&mut self, transaction: Transaction, outcome: Outcome) {
+        assert_eq!(
+            *self.outcomes.entry(transaction).or_insert(outcome),
+            outcome
+        );
+        if outcome == Outcome::Commit {
+            self.committed.insert(self.work[&transaction]);
+        }
+    }
+
+    fn assert_unique_id(&mut self, transaction: Transaction, work: u64) {
+        assert_eq!(*self.work.entry(transaction).or_insert(work), work);
+    }
+}
+
+impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event>> Application<P>
+    for Ledger
+{
+    type History = LedgerHistory;
+
+    fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, _: &mut LedgerHistory) {
+        if node.id() == NodeId(1) {
+            let work = MEMBERS.map(|id| (id, encode(&number))).into();
+            node.request(atomic_commit::Request::Begin {
+                token: Token(number),
+                work,
+            });
+        }
+    }
+
+    fn handle(
+        &mut self,
+        node: &mut Node<P, TestStore>,
+        event: atomic_commit::Event,
+        history: &mut LedgerHistory,
+    ) {
+        use atomic_commit::{Event, Request};
+        let kept = Kept::Log;
+        match event {
+            Event::Started { token, transaction } => history.assert_unique_id(transaction, token.0),
+            Event::Prepare { transaction, work } => {
+                history.assert_unique_id(transaction, decode(&work));
+                self.prepared.insert(transaction);
+                let vote = Vote::Yes { redo: work };
+                node.request(Request::Vote { transaction, vote });
+            }
+            Event::Recovered { transaction, .. } => self.prepared.extend([transaction]),
+            Event::Restore { state } => {
+                self.committed = BTreeSet::from_iter(decode::<Vec<u64>>(&state))
+            }
+            Event::Commit { transaction, redo } => {
+                history.decide(transaction, Outcome::Commit);
+                self.prepared.remove(&transaction);
+                self.committed.insert(decode(&redo));
+                node.request(Request::Done { transaction, kept });
+                if self.committed.len().is_multiple_of(4) {
+                    let state = encode(&Vec::from_iter(self.committed.iter().copied()));
+                    node.request(Request::Checkpoint { state });
+                }
+            }
+            Event::Abort { transaction } => {
+                if self.prepared.remove(&transaction) {
+                    history.decide(transaction, Outcome::Abort);
+                }
+                node.request(Request::Done { transaction, kept });
+            }
+            Event::Ended {
+                transaction,
+                outcome,
+                ..
+            } => history.decide(transaction, outcome),
+            _ => {}
+        }
+    }
+
+    fn successes(history: &LedgerHistory) -> usize {
+        history.committed.len()
+    }
+
+    fn has_caught_up(&self, history: &LedgerHistory) -> bool {
+        self.prepared.is_empty() && self.committed == history.committed
+    }
+}

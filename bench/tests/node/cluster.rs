@@ -1,0 +1,239 @@
+//! A cluster of nodes on a seeded network, with stores that fail at a chosen call.
+
+use bytes::Bytes;
+use consensus_core::{
+    DiskId, NodeId,
+    node::{EventOf, MemoryStore, Node, NodeError, NodeOptions, NodeProtocol, Store, StoreError},
+};
+use rand::{RngExt as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    time::Duration,
+};
+
+pub(crate) const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+const TICK: Duration = Duration::from_millis(10);
+
+/// Counts the crash points of all stores: one before each call takes effect, and one after.
+#[derive(Default)]
+pub(crate) struct CrashPoints {
+    pub(crate) passed: Cell<u64>,
+    pub(crate) fail_at: Cell<Option<u64>>,
+}
+
+/// Clones share the blocks, which therefore survive the node.
+#[derive(Clone, Default)]
+pub(crate) struct TestStore {
+    pub(crate) blocks: Rc<RefCell<MemoryStore>>,
+    pub(crate) points: Rc<CrashPoints>,
+}
+
+impl TestStore {
+    fn call<T>(
+        &self,
+        call: impl FnOnce(&mut MemoryStore) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let crash_point = || {
+            let point = self.points.passed.replace(self.points.passed.get() + 1);
+            if self.points.fail_at.get() == Some(point) {
+                Err("power loss")
+            } else {
+                Ok(())
+            }
+        };
+        crash_point()?;
+        let result = call(&mut self.blocks.borrow_mut());
+        crash_point()?;
+        result
+    }
+
+    pub(crate) fn contents(&self) -> Vec<(u64, Bytes)> {
+        self.blocks.borrow_mut().load().unwrap()
+    }
+}
+
+impl Store for TestStore {
+    fn id(&self) -> DiskId {
+        self.blocks.borrow().id()
+    }
+    fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        self.call(MemoryStore::load)
+    }
+    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
+        self.call(|store| store.append(number, block))
+    }
+    fn release(&mut self, before: u64) -> Result<(), StoreError> {
+        self.call(|store| store.release(before))
+    }
+}
+
+/// The volatile state of one node's application, which asserts its contract's guarantees.
+pub(crate) trait Application<P: NodeProtocol>: Default {
+    /// The results that any node has ever reported.
+    type History: Default;
+    /// Submits an operation with this unique number.
+    fn submit(&mut self, node: &mut Node<P, TestStore>, number: u64, history: &mut Self::History);
+    fn handle(
+        &mut self,
+        node: &mut Node<P, TestStore>,
+        event: EventOf<P>,
+        history: &mut Self::History,
+    );
+    /// The number of operations that have succeeded.
+    fn successes(history: &Self::History) -> usize;
+    /// Whether the state has every result, and nothing unfinished.
+    fn has_caught_up(&self, history: &Self::History) -> bool;
+}
+
+pub(crate) struct Cluster<P: NodeProtocol, A: Application<P>> {
+    pub(crate) running: BTreeMap<NodeId, (Node<P, TestStore>, A)>,
+    pub(crate) stores: BTreeMap<NodeId, TestStore>,
+    pub(crate) history: A::History,
+    pub(crate) options: NodeOptions<P::Options>,
+    pub(crate) points: Rc<CrashPoints>,
+    /// Whether messages are lost, repeated and delayed.
+    pub(crate) is_lossy: bool,
+    pub(crate) isolated: Option<NodeId>,
+    network: Vec<(NodeId, NodeId, Bytes)>,
+    now: Duration,
+    submitted: u64,
+    rng: Pcg64,
+}
+
+impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
+    pub(crate) fn new(protocol: P::Options, seed: u64, fail_at: Option<u64>) -> Self {
+        let mut options = NodeOptions::from(protocol);
+        (options.seed, options.compact_bytes) = (seed, 200);
+        let mut cluster = Self {
+            running: BTreeMap::new(),
+            stores: BTreeMap::new(),
+            history: A::History::default(),
+            options,
+            points: Rc::default(),
+            is_lossy: false,
+            isolated: None,
+            network: Vec::new(),
+            now: Duration::ZERO,
+            submitted: 0,
+            rng: Pcg64::seed_from_u64(seed),
+        };
+        cluster.points.fail_at.set(fail_at);
+        for id in MEMBERS {
+            cluster.replace_store(id);
+            cluster.restart(id);
+        }
+        cluster
+    }
+
+    pub(crate) fn replace_store(&mut self, id: NodeId) -> TestStore {
+        let store = TestStore {
+            blocks: Rc::default(),
+            points: self.points.clone(),
+        };
+        self.stores.insert(id, store.clone());
+        store
+    }
+
+    pub(crate) fn restart(&mut self, id: NodeId) {
+        let (store, options) = (self.stores[&id].clone(), self.options.clone());
+        let node = match store.contents().is_empty() {
+            true => Node::create(id, &MEMBERS, store, options),
+            false => Node::open(id, store, options),
+        };
+        match node {
+            Err(NodeError::Store(_)) => self.restart(id),
+            node => drop(self.running.insert(id, (node.unwrap(), A::default()))),
+        }
+    }
+
+    pub(crate) fn node(&mut self, id: NodeId) -> &mut Node<P, TestStore> {
+        &mut self.running.get_mut(&id).unwrap().0
+    }
+
+    /// Submits an operation at every running node.
+    pub(crate) fn submit(&mut self) {
+        for (node, application) in self.running.values_mut() {
+            self.submitted += 1;
+            application.submit(node, self.submitted, &mut self.history);
+        }
+    }
+
+    pub(crate) fn run(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.now += TICK;
+            self.deliver();
+            self.step();
+        }
+    }
+
+    fn deliver(&mut self) {
+        for (from, to, bytes) in std::mem::take(&mut self.network) {
+            let mut is_hit = || self.is_lossy && self.rng.random_ratio(1, 16);
+            if is_hit() {
+                self.network.push((from, to, bytes.clone()));
+            }
+            let is_lost = is_hit() || [Some(from), Some(to)].contains(&self.isolated);
+            if !is_lost && let Some((node, _)) = self.running.get_mut(&to) {
+                node.receive(from, bytes);
+            }
+        }
+    }
+
+    fn step(&mut self) {
+        let mut crashed = Vec::new();
+        for (id, (node, application)) in &mut self.running {
+            if node.deadline().is_none_or(|deadline| deadline > self.now) {
+                continue;
+            }
+            let send =
+                |to, bytes: &[u8]| self.network.push((*id, to, Bytes::copy_from_slice(bytes)));
+            match node.step(self.now, send) {
+                Err(NodeError::Store(_)) => crashed.push(*id),
+                result => result.unwrap(),
+            }
+            // The events of a failed step must be true as well.
+            while let Some(event) = node.next_event() {
+                application.handle(node, event, &mut self.history);
+            }
+        }
+        if !crashed.is_empty() && self.rng.random() {
+            crashed = self.running.keys().copied().collect();
+        }
+        crashed.into_iter().for_each(|id| self.restart(id));
+    }
+
+    #[track_caller]
+    pub(crate) fn run_until(&mut self, goal: &str, mut is_reached: impl FnMut(&mut Self) -> bool) {
+        for _ in 0..1_000 {
+            if is_reached(self) {
+                return;
+            }
+            self.run(8);
+        }
+        panic!("timed out waiting for {goal}");
+    }
+
+    /// Submits operations until `count` more have succeeded.
+    #[track_caller]
+    pub(crate) fn complete(&mut self, count: usize) {
+        let target = A::successes(&self.history) + count;
+        self.run_until("progress", |cluster| {
+            cluster.submit();
+            A::successes(&cluster.history) >= target
+        });
+    }
+
+    #[track_caller]
+    pub(crate) fn converge(&mut self) {
+        self.run(8);
+        self.run_until("equal states", |cluster| {
+            cluster
+                .running
+                .values()
+                .all(|(_, application)| application.has_caught_up(&cluster.history))
+        });
+    }
+}

@@ -1,0 +1,143 @@
+//! Mistakes in the use of a node are typed errors or counted drops.
+
+use crate::cluster::{MEMBERS, TestStore};
+use paxos::{
+    DropReason, Instance, Node, NodeError, NodeId, Options, Request, Store as _, Token, Version,
+};
+use std::time::Duration;
+
+fn create(id: u16, options: Options) -> Node<TestStore> {
+    Node::create(NodeId(id), &MEMBERS, TestStore::default(), options).unwrap()
+}
+
+fn other_quorums() -> Options {
+    Options {
+        phase1: Some(3),
+        phase2: Some(1),
+        ..Options::default()
+    }
+}
+
+/// Returns the node's `Prepare` to node 2.
+fn prepare(node: &mut Node<TestStore>) -> Vec<u8> {
+    let instance = Instance {
+        key: "key".into(),
+        version: Version(1),
+    };
+    node.request(Request::Propose {
+        token: Token(1),
+        instance,
+        value: "value".into(),
+    });
+    let mut sent = Vec::new();
+    node.step(Duration::ZERO, |to, bytes| sent.push((to, bytes.to_vec())))
+        .unwrap();
+    sent.into_iter().find(|(to, _)| *to == NodeId(2)).unwrap().1
+}
+
+fn step_silently(node: &mut Node<TestStore>) -> Result<(), NodeError> {
+    node.step(Duration::ZERO, |_, _| panic!("the node responded"))
+}
+
+#[test]
+fn a_store_opens_only_for_its_own_node_and_settings() {
+    let store = create(1, Options::default()).into_store();
+    let open = |id, store| Node::open(NodeId(id), store, Options::default());
+    assert!(matches!(
+        open(1, TestStore::default()),
+        Err(NodeError::BlankStore)
+    ));
+    assert!(matches!(
+        open(2, store.clone()),
+        Err(NodeError::ForeignStore { .. })
+    ));
+    let as_raft = raft::Node::open(NodeId(1), store.clone(), raft::Options::default());
+    assert!(matches!(as_raft, Err(NodeError::ForeignStore { .. })));
+    let again = Node::create(NodeId(1), &MEMBERS, store.clone(), Options::default());
+    assert!(matches!(again, Err(NodeError::UsedStore)));
+    let changed = Node::open(NodeId(1), store.clone(), other_quorums());
+    assert!(matches!(changed, Err(NodeError::SettingChanged { .. })));
+    open(1, store).unwrap();
+}
+
+#[test]
+fn invalid_members_leave_the_store_blank() {
+    for members in [[2, 3], [1, 1], [0, 1]] {
+        let store = TestStore::default();
+        let node = Node::create(
+            NodeId(1),
+            &members.map(NodeId),
+            store.clone(),
+            Options::default(),
+        );
+        assert!(matches!(node, Err(NodeError::Config(_))));
+        assert!(store.contents().is_empty());
+    }
+}
+
+#[test]
+fn a_lost_block_is_not_taken_for_a_released_one() {
+    let mut node = create(1, Options::default());
+    prepare(&mut node);
+    let open = |store| Node::open(NodeId(1), store, Options::default());
+    let mut store = open(node.into_store()).unwrap().into_store();
+    store.release(3).unwrap();
+    assert!(matches!(open(store), Err(NodeError::Damaged(_))));
+}
+
+#[test]
+fn a_node_sends_nothing_after_a_failed_write() {
+    let mut node = create(2, Options::default());
+    let points = &node.store().points;
+    points.fail_at.set(Some(points.passed.get()));
+    node.receive(NodeId(1), prepare(&mut create(1, Options::default())));
+    assert!(matches!(step_silently(&mut node), Err(NodeError::Store(_))));
+    assert!(matches!(step_silently(&mut node), Err(NodeError::Stopped)));
+}
+
+#[test]
+fn time_cannot_go_back() {
+    let mut node = create(1, Options::default());
+    node.step(Duration::from_secs(1), |_, _| {}).unwrap();
+    assert!(matches!(
+        step_silently(&mut node),
+        Err(NodeError::TimeWentBack)
+    ));
+    node.step(Duration::from_secs(1), |_, _| {}).unwrap();
+}
+
+#[test]
+fn bad_messages_are_counted_and_dropped() {
+    let drop_reason = |from, to, message: &[u8]| {
+        let mut node = create(to, Options::default());
+        node.receive(NodeId(from), message.to_vec());
+        step_silently(&mut node).unwrap();
+        let (peer, count, reason) = node.dropped().next().unwrap();
+        assert_eq!((peer, count), (NodeId(from), 1));
+        reason.clone()
+    };
+    let message = prepare(&mut create(1, Options::default()));
+    for length in 0..message.len() {
+        assert!(matches!(
+            drop_reason(1, 2, &message[..length]),
+            DropReason::Malformed(_)
+        ));
+    }
+    assert_eq!(drop_reason(3, 2, &message), DropReason::Misrouted);
+    assert_eq!(drop_reason(1, 3, &message), DropReason::Misrouted);
+    let pair = Node::create(
+        NodeId(1),
+        &MEMBERS[..2],
+        TestStore::default(),
+        Options::default(),
+    );
+    for (mut node, setting) in [
+        (create(1, other_quorums()), "phase1"),
+        (pair.unwrap(), "members"),
+    ] {
+        assert_eq!(
+            drop_reason(1, 2, &prepare(&mut node)),
+            DropReason::SettingDiffers(setting.into())
+        );
+    }
+}

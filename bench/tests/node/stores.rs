@@ -1,0 +1,108 @@
+//! The built-in stores pass the conformance test, and broken ones fail it.
+
+use consensus_core::node::WalStore;
+use raft::{
+    Bytes, DiskId, LogEvent, MemoryStore, Node, NodeId, NodeOptions, Options, Store, StoreError,
+    StoreViolation, Token, check_store,
+};
+use std::cell::Cell;
+
+#[test]
+fn the_built_in_stores_conform() {
+    check_store(|| Ok(MemoryStore::new()), Ok).unwrap();
+    let (root, count) = (tempfile::tempdir().unwrap(), Cell::new(0));
+    let newest = || root.path().join(count.get().to_string());
+    let create = || {
+        count.set(count.get() + 1);
+        WalStore::create(newest())
+    };
+    let reopen = |store| {
+        drop(store);
+        WalStore::open(newest())
+    };
+    check_store(create, reopen).unwrap();
+}
+
+#[test]
+fn a_node_restarts_from_its_directory() {
+    let (dir, id) = (tempfile::tempdir().unwrap(), NodeId(1));
+    let mut options = NodeOptions::from(Options::default());
+    options.compact_bytes = 100;
+    drop(Node::create(id, &[id], WalStore::create(&dir).unwrap(), options.clone()).unwrap());
+    for round in 1..=5 {
+        let mut node = Node::open(id, WalStore::open(&dir).unwrap(), options.clone()).unwrap();
+        assert!(WalStore::open(&dir).is_err(), "the directory is locked");
+        let mut text = Vec::new();
+        for _ in 0..20 {
+            node.step(node.deadline().unwrap(), |_, _| {}).unwrap();
+            while let Some(event) = node.next_event() {
+                match event {
+                    LogEvent::LeaderChanged {
+                        leader: Some(_), ..
+                    } => node.propose(Token(1), &[round]),
+                    LogEvent::Committed { commands, .. } => text.extend(commands.iter().flatten()),
+                    LogEvent::SnapshotDue => node.snapshot(text.clone()).unwrap(),
+                    LogEvent::Restore { state, .. } => text = state.into(),
+                    _ => {}
+                }
+            }
+        }
+        assert_eq!(text, Vec::from_iter(1..=round));
+    }
+    assert!(WalStore::open(&dir).unwrap().load().unwrap()[0].0 > 1);
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Bug {
+    ConstantId,
+    LittleEndianKeys,
+    ShortColumn,
+    InclusiveRelease,
+    NoRelease,
+}
+
+struct Broken(MemoryStore, Bug);
+
+impl Store for Broken {
+    fn id(&self) -> DiskId {
+        if self.1 == Bug::ConstantId {
+            DiskId(7)
+        } else {
+            self.0.id()
+        }
+    }
+    fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        let mut blocks = self.0.load()?;
+        if self.1 == Bug::LittleEndianKeys {
+            blocks.sort_by_key(|(number, _)| number.to_le_bytes());
+        }
+        Ok(blocks)
+    }
+    fn append(&mut self, number: u64, block: &[u8]) -> Result<(), StoreError> {
+        let cut = block.get(..65_535).filter(|_| self.1 == Bug::ShortColumn);
+        self.0.append(number, cut.unwrap_or(block))
+    }
+    fn release(&mut self, before: u64) -> Result<(), StoreError> {
+        match self.1 {
+            Bug::NoRelease => Ok(()),
+            Bug::InclusiveRelease => self.0.release(before + 1),
+            _ => self.0.release(before),
+        }
+    }
+}
+
+#[test]
+fn broken_stores_do_not_conform() {
+    use StoreViolation::{Altered, Id, Lost, NeverShrinks, Order};
+    let check = |bug| check_store(|| Ok(Broken(MemoryStore::new(), bug)), Ok);
+    assert!(matches!(check(Bug::ConstantId), Err(Id)));
+    assert!(matches!(check(Bug::LittleEndianKeys), Err(Order)));
+    assert!(matches!(check(Bug::ShortColumn), Err(Altered(_))));
+    assert!(matches!(check(Bug::InclusiveRelease), Err(Lost(1))));
+    assert!(matches!(check(Bug::NoRelease), Err(NeverShrinks)));
+    let lose_unsynced = |mut store: MemoryStore| store.release(u64::MAX).map(|()| store);
+    assert!(matches!(
+        check_store(|| Ok(MemoryStore::new()), lose_unsynced),
+        Err(Lost(1))
+    ));
+}
