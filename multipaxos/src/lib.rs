@@ -198,6 +198,7 @@ macro_rules! planted {
 
 mod acceptor;
 mod algorithm;
+mod compat;
 mod config;
 mod deferred;
 mod election;

@@ -177,6 +177,7 @@ macro_rules! planted {
 
 mod algorithm;
 mod commit;
+mod compat;
 mod config;
 mod election;
 mod identity;

@@ -104,7 +104,7 @@ impl<A: Runnable> InProcess<A> {
             let apart = others.as_ref().filter(|_| parts.node != FIRST);
             let _guard = apart.unwrap_or(&tokio).enter();
             let service = service(&parts.members, parts.node, parts.boot);
-            runtime::start_with(parts, service, None)
+            runtime::start_on(parts, service, None, &Default::default())
         };
         let parts = runtime::parts::<A>(nodes, options, &driver);
         let running: Result<_, _> = parts.into_iter().map(start).collect();

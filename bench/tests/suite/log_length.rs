@@ -153,7 +153,13 @@ where
         reports: keeper.reports.clone(),
         keeper: keeper.clone(),
     };
-    let node = runtime::start_with(parts, Box::new(service), Some(snapshots)).expect("it starts");
+    let node = runtime::start_on(
+        parts,
+        Box::new(service),
+        Some(snapshots),
+        &Default::default(),
+    )
+    .expect("it starts");
     let (mut most, mut sequence) = (0, 0);
     for _ in 0..minutes * 60 {
         tokio::time::sleep(Duration::from_secs(1)).await;

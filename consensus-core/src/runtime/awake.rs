@@ -19,7 +19,7 @@ const DELAY_PER_GROUP: Duration = Duration::from_micros(200);
 /// The longest round trip to which timeouts adapt.
 const QUEUE_MAX: Duration = super::timeout_scaler::ROUND_TRIP_MAX;
 
-/// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`start_among`](super::start_among). Cheap to
+/// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`Context::among`](super::Context::among). Cheap to
 /// clone.
 #[derive(Clone, Debug, Default)]
 pub struct AwakeGroups(Arc<AtomicUsize>);

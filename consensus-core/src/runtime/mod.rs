@@ -20,6 +20,7 @@ mod awake;
 mod catch_up;
 mod clock;
 mod closing;
+mod compat;
 mod distant;
 mod event_count;
 mod handle;
@@ -58,15 +59,14 @@ pub use applier::set_aside;
 pub use awake::AwakeGroups;
 pub use catch_up::Lag;
 pub use closing::close_aside;
+#[allow(deprecated)]
+pub use compat::{start_among, start_resting, start_with};
 pub use distant::{Distances, distant_cluster};
 pub use handle::{Handle, Reply};
 pub use in_process::{Peers, cluster, parts};
 pub use inbox::{Inbox, Stopped};
 pub use members::{ManageError, Management, until_known};
-pub use node::{
-    Context, NodeError, NodeParts, Runnable, Running, Watch, inbox, start, start_among, start_on,
-    start_resting, start_with,
-};
+pub use node::{Context, NodeError, NodeParts, Runnable, Running, Watch, inbox, start, start_on};
 pub use options::{Options, Placement};
 pub use pump::hand_over_within;
 #[doc(hidden)]

@@ -143,86 +143,19 @@ pub fn start<A: Runnable, T: Transport<A::Message>>(
     parts: NodeParts<A, T>,
 ) -> Result<Running<A>, NodeError> {
     let service = A::service(&parts.protocol, &parts.members, parts.node, parts.boot);
-    start_with(parts, Box::new(service), None)
+    start_on(parts, Box::new(service), None, &Context::default())
 }
 
-/// Like [`start`], with the caller's service instead of the test harnesses' one, and an optional
-/// snapshot store.
-///
-/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
-///
-/// # Errors
-/// As [`start`].
-///
-/// # Panics
-/// Outside a tokio runtime.
-pub fn start_with<A: Runnable, T: Transport<A::Message>>(
-    parts: NodeParts<A, T>,
-    service: Box<dyn Service<A> + Send>,
-    snapshots: Option<Snapshots>,
-) -> Result<Running<A>, NodeError> {
-    start_on(parts, service, snapshots, &Context::default())
-}
-
-/// Like [`start_with`], but the protocol may quiesce after `rests_after` idle heartbeats. The
-/// caller's transport must meet the requirements of
-/// [`Protocol::may_rest`](crate::Protocol::may_rest).
-///
-/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
-///
-/// # Errors
-/// As [`start`].
-///
-/// # Panics
-/// Outside a tokio runtime.
-pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
-    parts: NodeParts<A, T>,
-    service: Box<dyn Service<A> + Send>,
-    snapshots: Option<Snapshots>,
-    rests_after: u8,
-) -> Result<Running<A>, NodeError> {
-    let context = Context {
-        rests_after: Some(rests_after),
-        ..Context::default()
-    };
-    start_on(parts, service, snapshots, &context)
-}
-
-/// Like [`start_with`], for one of many nodes in a process. A service that is placed
-/// [apart](Placement::Apart) delays the others by at most a few milliseconds, even if it never
-/// returns. `rests_after` enables quiescence, as in [`start_resting`]. Pass the same `awake` to all
-/// nodes: it scales up default timeouts and heartbeat intervals while hundreds of them are awake.
-///
-/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
-///
-/// # Errors
-/// As [`start`].
-///
-/// # Panics
-/// Outside a tokio runtime.
-pub fn start_among<A: Runnable, T: Transport<A::Message>>(
-    parts: NodeParts<A, T>,
-    service: Box<dyn Service<A> + Send>,
-    snapshots: Option<Snapshots>,
-    rests_after: Option<u8>,
-    awake: &AwakeGroups,
-) -> Result<Running<A>, NodeError> {
-    let context = Context {
-        among: Some(awake),
-        rests_after,
-        own_disk: None,
-        records: None,
-    };
-    start_on(parts, service, snapshots, &context)
-}
-
-/// Optional settings for [`start_on`]. The default corresponds to [`start_with`].
+/// Optional settings for [`start_on`].
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Context<'a> {
-    /// The node is one of many in a process: see [`start_among`].
+    /// The node is one of many in a process, which all get the same value. A service that is placed
+    /// [apart](Placement::Apart) then delays the others by at most a few milliseconds, and default
+    /// timeouts grow while hundreds of the nodes are awake.
     pub among: Option<&'a AwakeGroups>,
-    /// The protocol may quiesce: see [`start_resting`].
+    /// The protocol may quiesce after this many idle heartbeats. The transport must meet the
+    /// requirements of [`Protocol::may_rest`](crate::Protocol::may_rest).
     pub rests_after: Option<u8>,
     /// The node's disk. A driver that readmits nodes must give it, and must filter messages with
     /// [`admit`](crate::admission::admit) and [`Running::rosters`].
@@ -231,7 +164,8 @@ pub struct Context<'a> {
     pub records: Option<&'a GroupRecords>,
 }
 
-/// The general form of [`start_with`], [`start_resting`] and [`start_among`].
+/// Like [`start`], with the caller's service instead of the test harnesses' one, and an optional
+/// snapshot store.
 ///
 /// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
@@ -643,7 +577,7 @@ impl Watch {
     }
 
     /// Whether this node of a replicated log is quiesced, that is, not
-    /// [awake](crate::Algorithm::is_awake): see [`start_resting`].
+    /// [awake](crate::Algorithm::is_awake): see [`Context::rests_after`].
     #[must_use]
     pub fn is_resting(&self) -> bool {
         self.counters.is_resting()

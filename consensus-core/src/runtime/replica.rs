@@ -172,7 +172,7 @@ impl ReplicaWatch {
     }
 }
 
-/// A state machine's service at a real node. Give it to [`start_with`](super::start_with).
+/// A state machine's service at a real node. Give it to [`start_on`](super::start_on).
 pub struct Replica<S> {
     service: LogService<S>,
     node: NodeId,

@@ -420,7 +420,7 @@ fn the_end_of_a_group_is_on_disk_before_it_is_reported() {
     };
     let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("distinct");
     let config = MultiPaxos::config(&options, &initial_members, NodeId(2)).expect("it fits");
-    let mut node = MultiPaxos::recover(config, Boot(1), []).expect("a blank disk");
+    let mut node = <MultiPaxos as Protocol>::recover(config, Boot(1), []).expect("a blank disk");
     let mut stepper = Stepper::new(Lsn::ZERO);
     let mut learn = |runs: Vec<Run>| {
         let chosen = runs.last().map_or(Index::ZERO, Run::last);

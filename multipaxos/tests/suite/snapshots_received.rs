@@ -92,7 +92,12 @@ async fn both_are_restored(placement: Placement) {
         keeper: Arc::new(disk.clone()),
         reports,
     };
-    let node = runtime::start_with(parts, Box::new(disk.clone()), Some(snapshots));
+    let node = runtime::start_on(
+        parts,
+        Box::new(disk.clone()),
+        Some(snapshots),
+        &Default::default(),
+    );
     let node = node.expect("it starts");
     let until = Instant::now() + Duration::from_secs(60);
     while disk.lock().0.len() > 1 || disk.lock().1.len() < 2 {

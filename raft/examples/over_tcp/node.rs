@@ -9,6 +9,7 @@ use crate::{
 };
 use consensus_core::{
     Algorithm as _, ClusterId, GroupId, Members, NodeId,
+    admission::OwnDisk,
     runtime::{
         self, Handle, Inbox, NodeParts, Placement, Replica, Reports, Shared, Snapshots, Watch,
     },
@@ -109,7 +110,9 @@ pub(crate) async fn run(dir: &Path, node: NodeId, addresses: Addresses) -> Resul
         options,
         reports,
     };
-    let mut running = runtime::start_with(parts, Box::new(replica), Some(snapshots))?;
+    let mut context = runtime::Context::default();
+    context.own_disk = Some(OwnDisk::initial(log.disk));
+    let mut running = runtime::start_on(parts, Box::new(replica), Some(snapshots), &context)?;
 
     let server = Server {
         cluster,

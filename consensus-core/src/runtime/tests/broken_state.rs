@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     ClientId as Client, Epoch, Index, Time,
     contract::replicated_log::{Manifest, SnapshotId},
-    runtime::{SnapshotKeeper, SnapshotReports, Snapshots, start_with},
+    runtime::{SnapshotKeeper, SnapshotReports, Snapshots, start_on},
     service::{Applying, Call, CallId, Chunks, Outbox, Service, SnapshotOrder},
 };
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -82,7 +82,13 @@ async fn half_a_command_is_not_kept(placement: Placement) {
         reports,
     };
     let parts = parts.into_iter().next().expect("one node");
-    let mut node = start_with(parts, Box::new(service), Some(snapshots)).expect("starts");
+    let mut node = start_on(
+        parts,
+        Box::new(service),
+        Some(snapshots),
+        &Default::default(),
+    )
+    .expect("starts");
     assert_eq!(call(&node, "a").await, Answer::Unknown);
     let error = node.wait().await.expect_err("the state is not what it was");
     assert!(matches!(error, NodeError::Apply { .. }), "{error}");

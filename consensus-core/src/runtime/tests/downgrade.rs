@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Time,
-    runtime::start_with,
+    runtime::start_on,
     service::{Call, CallId, Outbox, Service},
 };
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -42,7 +42,13 @@ async fn the_disk_is_closed_to_the_first_release_only_if_the_service_forbids_dow
         let mut parts = parts.into_iter().next().expect("one node");
         let is_closed = Arc::<AtomicBool>::default();
         parts.disk = Box::new(MarkedDisk(Arc::clone(&is_closed)));
-        let node = start_with(parts, Box::new(Database { forbids }), None).expect("starts");
+        let node = start_on(
+            parts,
+            Box::new(Database { forbids }),
+            None,
+            &Default::default(),
+        )
+        .expect("starts");
         assert_eq!(is_closed.load(SeqCst), forbids);
         drop(node);
     }

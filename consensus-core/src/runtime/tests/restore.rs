@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Epoch, Index, Time,
     contract::replicated_log::{Manifest, SnapshotId},
-    runtime::{SnapshotKeeper, SnapshotReports, Snapshots, start_with},
+    runtime::{SnapshotKeeper, SnapshotReports, Snapshots, start_on},
     service::{Call, CallId, Chunks, Group, Outbox, Service, SnapshotOrder},
 };
 use alloc::string::String;
@@ -60,7 +60,13 @@ async fn the_network_knows_the_members_before_a_state_is_restored() {
         reports: SnapshotReports::default(),
     };
     let parts = parts.into_iter().next().expect("one node");
-    let mut node = start_with(parts, Box::new(Starts), Some(snapshots)).expect("starts");
+    let mut node = start_on(
+        parts,
+        Box::new(Starts),
+        Some(snapshots),
+        &Default::default(),
+    )
+    .expect("starts");
     assert!(keeper.0.set(node.group()).is_ok());
     assert_eq!(call(&node, "a").await, Answer::Unknown);
     let error = node.wait().await.expect_err("nothing is restored");

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Algorithm as _,
-    runtime::{AwakeGroups, start_among},
+    runtime::{AwakeGroups, Context, start_on},
 };
 
 /// Unhandled events stay in memory, and a few large commands would exhaust it.
@@ -145,7 +145,11 @@ async fn one_of_many_services_hangs_and_another_responds() {
         let (parts, ..) = parts(Vec::new(), apart());
         let door = Arc::clone(&parts.protocol);
         let service = Toy::service(&parts.protocol, &parts.members, parts.node, parts.boot);
-        let node = start_among(parts, Box::new(service), None, None, &awake);
+        let context = Context {
+            among: Some(&awake),
+            ..Context::default()
+        };
+        let node = start_on(parts, Box::new(service), None, &context);
         (node.expect("starts"), door)
     });
     for _ in 0..100 {
