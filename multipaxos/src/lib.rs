@@ -2,11 +2,43 @@
 //!
 //! # Usage
 //!
+//! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
+//! messages and requests, and take out messages and events. Its [`Store`] is a [`MemoryStore`], a
+//! `WalStore` (feature `wal`) or your own.
+//!
+//! ```
+//! use multipaxos::{LogEvent, MemoryStore, Node, NodeError, NodeId, Options, Token};
+//!
+//! fn main() -> Result<(), NodeError> {
+//!     // A cluster of one. With more members, pass their messages to `node.receive`.
+//!     let id = NodeId(1);
+//!     let mut node = Node::create(id, &[id], MemoryStore::new(), Options::default())?;
+//!     loop {
+//!         let now = node.deadline().expect("work is pending"); // or the time on your clock
+//!         node.step(now, |_to, _bytes| { /* send */ })?;
+//!         while let Some(event) = node.next_event() {
+//!             match event {
+//!                 LogEvent::LeaderChanged { leader: Some(_), .. } => node.propose(Token(1), b"x = 1"),
+//!                 LogEvent::Committed { commands, .. } => {
+//!                     assert!(commands.iter().eq([b"x = 1"]));
+//!                     return Ok(());
+//!                 }
+//!                 _ => {}
+//!             }
+//!         }
+//!     }
+//! }
+//! ```
+//!
+//! The [example](#example) has several nodes, a crash and a restart. The guide is
+//! `docs/guides/own-transport.md`.
+//!
+//! ## With networking included
+//!
 //! A service needs two names: [`MultiPaxos`], and [`Options`] to tune it. Start a node with
 //! `net_quic::ClusterDir::start::<MultiPaxos, _>(id, state)`, as in `docs/tutorial.md`.
 //!
-//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
-//! this page describes the algorithm.
+//! The rest of this page describes the algorithm.
 //!
 //! # Overview
 //!
@@ -92,7 +124,7 @@
 //!
 //! # Quiescence
 //!
-//! A driver that calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets an idle
+//! A driver that calls [`Protocol::may_rest`] lets an idle
 //! group quiesce (*rest*) once every responsive member is up to date. No member then sends, writes,
 //! or sets a timer shorter than a minute. A request or a message wakes the group. In return the
 //! driver must run liveness probes between nodes, deliver
@@ -118,32 +150,10 @@
 //!
 //! # Example
 //!
-//! A single-node group and its driver. With more nodes, only [`Outlet::message`] changes.
-//!
-//! [`Outlet::message`]: consensus_core::Outlet::message
+//! This is `examples/standalone.rs`.
 //!
 //! ```
-//! use consensus_core::{contract::replicated_log::*, log::Commands, *};
-//! use multipaxos::{Config, Message, MultiPaxos, Options};
-//!
-//! struct Console;
-//! impl Outlet<Message, Event> for Console {
-//!     fn message(&mut self, to: NodeId, _: Message) { unreachable!("{to} does not exist") }
-//!     fn event(&mut self, event: Event) { println!("{event:?}") }
-//!     fn release(&mut self, _: Lsn) {}
-//! }
-//!
-//! let config = Config::new(NodeId(1), Members::new([NodeId(1)])?, Options::default())?;
-//! let mut node = MultiPaxos::recover(config, Boot(1), [])?;
-//! let lead = Request::TransferLeadership { token: Token(1), to: Some(NodeId(1)) };
-//! let propose = Request::Propose { token: None, commands: Commands::one(b"x = 1") };
-//! let mut stepper = Stepper::new(Lsn::ZERO);
-//! for input in [Input::Start, Input::Request(lead), Input::Request(propose)] {
-//!     // Here a disk would write and sync each record.
-//!     stepper.settle(&mut node, Time::ZERO, [input], &mut Console, |_, _| {});
-//! }
-//! assert_eq!(node.status().chosen, Index(1));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+#![doc = include_str!("../examples/standalone.rs")]
 //! ```
 //!
 //! # Testing your application

@@ -3,6 +3,9 @@
 #[doc = include_str!("../../docs/guides/clients.md")]
 struct Clients;
 
+#[doc = include_str!("../../docs/guides/own-transport.md")]
+struct OwnTransport;
+
 #[doc = include_str!("../../docs/guides/testing.md")]
 struct Testing;
 

@@ -2,11 +2,41 @@
 //!
 //! # Usage
 //!
+//! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
+//! messages and requests, and take out messages and events. Its [`Store`] is a [`MemoryStore`], a
+//! `WalStore` (feature `wal`) or your own.
+//!
+//! ```
+//! use paxos::{Event, Instance, MemoryStore, Node, NodeError, NodeId, Options, Request, Token, Version};
+//!
+//! fn main() -> Result<(), NodeError> {
+//!     // A cluster of one. With more members, pass their messages to `node.receive`.
+//!     let id = NodeId(1);
+//!     let mut node = Node::create(id, &[id], MemoryStore::new(), Options::default())?;
+//!     let instance = Instance { key: "lock".into(), version: Version(1) };
+//!     node.request(Request::Propose { token: Token(1), instance, value: "mine".into() });
+//!     loop {
+//!         let now = node.deadline().expect("work is pending"); // or the time on your clock
+//!         node.step(now, |_to, _bytes| { /* send */ })?;
+//!         while let Some(event) = node.next_event() {
+//!             if let Event::Chosen { value, .. } = event {
+//!                 assert_eq!(value, "mine");
+//!                 return Ok(());
+//!             }
+//!         }
+//!     }
+//! }
+//! ```
+//!
+//! The [example](#example) has several nodes, a crash and a restart. The guide is
+//! `docs/guides/own-transport.md`.
+//!
+//! ## With networking included
+//!
 //! A service needs two names: [`Paxos`], and [`Options`] to tune it. `docs/guides/registers.md`
 //! shows how to start nodes and call them.
 //!
-//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
-//! this page describes the algorithm.
+//! The rest of this page describes the algorithm.
 //!
 //! # Overview
 //!
@@ -80,31 +110,10 @@
 //!
 //! # Example
 //!
-//! A single-node cluster and its driver. With more nodes, [`Outlet::message`] must deliver
-//! messages.
-//!
-//! [`Outlet::message`]: consensus_core::Outlet::message
+//! This is `examples/standalone.rs`.
 //!
 //! ```
-//! use consensus_core::{contract::register::*, *};
-//! use paxos::{Config, Message, Options, Paxos};
-//!
-//! struct Console;
-//! impl Outlet<Message, Event> for Console {
-//!     fn message(&mut self, to: NodeId, _: Message) { unreachable!("{to} does not exist") }
-//!     fn event(&mut self, event: Event) { println!("{event:?}") }
-//!     fn release(&mut self, _: Lsn) {}
-//! }
-//!
-//! let config = Config::new(NodeId(1), Members::new([NodeId(1)])?, Options::default())?;
-//! let mut node = Paxos::recover(config, Boot(1), [])?;
-//! let instance = Instance { key: "lock".into(), version: Version(1) };
-//! let propose = Request::Propose { token: Token(1), instance, value: "mine".into() };
-//! let inputs = [Input::Start, Input::Request(propose)];
-//! // Here a disk would write and sync each record.
-//! Stepper::new(Lsn::ZERO).settle(&mut node, Time::ZERO, inputs, &mut Console, |_, _| {});
-//! # assert_eq!(node.status().learned, 1);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+#![doc = include_str!("../examples/standalone.rs")]
 //! ```
 //!
 //! # Reading order

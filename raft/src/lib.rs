@@ -2,11 +2,43 @@
 //!
 //! # Usage
 //!
+//! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
+//! messages and requests, and take out messages and events. Its [`Store`] is a [`MemoryStore`], a
+//! `WalStore` (feature `wal`) or your own.
+//!
+//! ```
+//! use raft::{LogEvent, MemoryStore, Node, NodeError, NodeId, Options, Token};
+//!
+//! fn main() -> Result<(), NodeError> {
+//!     // A cluster of one. With more members, pass their messages to `node.receive`.
+//!     let id = NodeId(1);
+//!     let mut node = Node::create(id, &[id], MemoryStore::new(), Options::default())?;
+//!     loop {
+//!         let now = node.deadline().expect("work is pending"); // or the time on your clock
+//!         node.step(now, |_to, _bytes| { /* send */ })?;
+//!         while let Some(event) = node.next_event() {
+//!             match event {
+//!                 LogEvent::LeaderChanged { leader: Some(_), .. } => node.propose(Token(1), b"x = 1"),
+//!                 LogEvent::Committed { commands, .. } => {
+//!                     assert!(commands.iter().eq([b"x = 1"]));
+//!                     return Ok(());
+//!                 }
+//!                 _ => {}
+//!             }
+//!         }
+//!     }
+//! }
+//! ```
+//!
+//! The [example](#example) has several nodes, a crash and a restart. The guide is
+//! `docs/guides/own-transport.md`.
+//!
+//! ## With networking included
+//!
 //! A service needs two names: [`Raft`], and [`Options`] to tune it. Start a node with
 //! `net_quic::ClusterDir::start::<Raft, _>(id, state)`, as in `docs/tutorial.md`.
 //!
-//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
-//! this page describes the algorithm.
+//! The rest of this page describes the algorithm.
 //!
 //! # Overview
 //!
@@ -62,7 +94,7 @@
 //! # Quiescence
 //!
 //! An idle leader sends heartbeats forever, which is too costly for a node with thousands of
-//! groups. A driver that calls [`Protocol::may_rest`](consensus_core::Protocol::may_rest) lets a
+//! groups. A driver that calls [`Protocol::may_rest`] lets a
 //! group quiesce (*rest*) once every responsive member is up to date. No member then sends, writes,
 //! or sets a timer shorter than a minute. Any request or message wakes the group. Quiesced
 //! followers cannot detect a leader failure themselves, so the driver must provide:
@@ -98,33 +130,10 @@
 //!
 //! # Example
 //!
+//! This is `examples/standalone.rs`.
+//!
 //! ```
-//! use consensus_core::{contract::replicated_log::{Event, Request}, log::Commands, *};
-//! use raft::{Raft, Timer};
-//!
-//! #[derive(Default)]
-//! struct Events(Vec<Event>);
-//! impl Outlet<raft::Message, Event> for Events {
-//!     fn message(&mut self, _: NodeId, _: raft::Message) {}
-//!     fn event(&mut self, event: Event) { self.0.push(event) }
-//!     fn release(&mut self, _: Lsn) {}
-//! }
-//!
-//! let members = Members::new([NodeId(1)]).unwrap();
-//! let config = Raft::config(&Default::default(), &members, NodeId(1)).unwrap();
-//! let mut node = Raft::recover(config, Boot(1), []).unwrap();
-//! let propose = Request::Propose { token: None, commands: Commands::one(b"x = 1") };
-//! let (mut stepper, mut events) = (Stepper::new(Lsn::ZERO), Events::default());
-//! for input in [
-//!     Input::Start,
-//!     Input::Timer(Timer::Quiet),
-//!     Input::Timer(Timer::Election), // elects itself
-//!     Input::Request(propose),
-//! ] {
-//!     // Here a disk would write and sync each record.
-//!     stepper.settle(&mut node, Time::ZERO, [input], &mut events, |_, _| {});
-//! }
-//! assert!(events.0.iter().any(|event| matches!(event, Event::Committed(run) if run.iter().eq([b"x = 1"]))));
+#![doc = include_str!("../examples/standalone.rs")]
 //! ```
 //!
 //! # Testing your application

@@ -3,12 +3,52 @@
 //!
 //! # Usage
 //!
+//! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
+//! messages and requests, and take out messages and events. Its [`Store`] is a [`MemoryStore`], a
+//! `WalStore` (feature `wal`) or your own.
+//!
+//! ```
+//! use threephase::{Event, Kept, MemoryStore, Mode, Node, NodeError, NodeId, Options, Outcome, Request, Token, Vote};
+//!
+//! fn main() -> Result<(), NodeError> {
+//!     // A cluster of one. With more members, pass their messages to `node.receive`.
+//!     let id = NodeId(1);
+//!     // The default mode is not atomic in a partition.
+//!     let options = Options { mode: Mode::Quorum, ..Options::default() };
+//!     let mut node = Node::create(id, &[id], MemoryStore::new(), options)?;
+//!     node.request(Request::Begin { token: Token(1), work: vec![(id, "pay".into())] });
+//!     loop {
+//!         let now = node.deadline().expect("work is pending"); // or the time on your clock
+//!         node.step(now, |_to, _bytes| { /* send */ })?;
+//!         while let Some(event) = node.next_event() {
+//!             match event {
+//!                 Event::Prepare { transaction, work } => {
+//!                     node.request(Request::Vote { transaction, vote: Vote::Yes { redo: work } });
+//!                 }
+//!                 Event::Commit { transaction, .. } | Event::Abort { transaction } => {
+//!                     node.request(Request::Done { transaction, kept: Kept::Log });
+//!                 }
+//!                 Event::Ended { outcome, .. } => {
+//!                     assert_eq!(outcome, Outcome::Commit);
+//!                     return Ok(());
+//!                 }
+//!                 _ => {}
+//!             }
+//!         }
+//!     }
+//! }
+//! ```
+//!
+//! The [example](#example) has several nodes, a crash and a restart. The guide is
+//! `docs/guides/own-transport.md`.
+//!
+//! ## With networking included
+//!
 //! A service needs [`ThreePhase`], [`Options`] and [`Mode`]. **Set [`Options::mode`] to
 //! [`Mode::Quorum`] on every node**: the default is not atomic in a partition. Start a node with
 //! `net_quic::ClusterDir::start_participant_with`, as in `docs/guides/databases.md`.
 //!
-//! The other items are for those who drive, inspect or test the protocol themselves, and the rest of
-//! this page describes the algorithm.
+//! The rest of this page describes the algorithm.
 //!
 //! # Overview
 //!
@@ -112,44 +152,10 @@
 //!
 //! # Example
 //!
-//! A coordinator that is its own only participant, and its driver. With more nodes,
-//! [`Outlet::message`](consensus_core::Outlet::message) must deliver messages.
+//! This is `examples/standalone.rs`.
 //!
 //! ```
-//! use consensus_core::{contract::atomic_commit::*, *};
-//! use threephase::{Config, Message, Options, ThreePhase};
-//!
-//! #[derive(Default)]
-//! struct Bank { asks: Vec<Request>, ended: Option<Outcome> }
-//! impl Outlet<Message, Event> for Bank {
-//!     fn message(&mut self, to: NodeId, _: Message) { unreachable!("{to} does not exist") }
-//!     fn event(&mut self, event: Event) {
-//!         match event {
-//!             Event::Prepare { transaction, work: redo } => {
-//!                 self.asks.push(Request::Vote { transaction, vote: Vote::Yes { redo } });
-//!             }
-//!             Event::Commit { transaction, .. } => {
-//!                 self.asks.push(Request::Done { transaction, kept: Kept::Resource });
-//!             }
-//!             Event::Ended { outcome, .. } => self.ended = Some(outcome),
-//!             _ => {}
-//!         }
-//!     }
-//!     fn release(&mut self, _: Lsn) {}
-//! }
-//!
-//! let config = Config::new(NodeId(1), Members::new([NodeId(1)])?, Options::default())?;
-//! let mut node = ThreePhase::recover(config, Boot(1), [])?;
-//! let (mut stepper, mut bank) = (Stepper::new(Lsn::ZERO), Bank::default());
-//! let begin = Request::Begin { token: Token(1), work: vec![(NodeId(1), "pay".into())] };
-//! let mut inputs = vec![Input::Start, Input::Request(begin)];
-//! while !inputs.is_empty() {
-//!     // Here a disk would write and sync each record.
-//!     stepper.settle(&mut node, Time::ZERO, inputs.drain(..), &mut bank, |_, _| {});
-//!     inputs.extend(bank.asks.drain(..).map(Input::Request));
-//! }
-//! assert_eq!(bank.ended, Some(Outcome::Commit));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+#![doc = include_str!("../examples/standalone.rs")]
 //! ```
 //!
 //! # Reading order

@@ -10,7 +10,8 @@ use core::{
     time::Duration,
 };
 
-/// The [`Effects`] and the [`Gate`] of one node, for drivers.
+/// The [`Effects`] and the [`Gate`] of one node, for authors of drivers. Applications use
+/// [`Node`](crate::node::Node), which also keeps the boot number, the LSNs and the disk ID.
 ///
 /// A driver collects inputs, calls [`step`](Self::step), writes the records from
 /// [`take_records`](Self::take_records) to disk, and applies the timer changes from
