@@ -295,7 +295,7 @@ fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch: u64) -> f64 {
     let leader = nodes[0]
         .known_leader()
         .map_or(0, |id| usize::from(id.0) - 1);
-    let mut run = |first: u64| {
+    let run = |first: u64| {
         let start = Instant::now();
         for number in first..first + COMMANDS {
             nodes[leader].submit::<W>(number);
@@ -306,7 +306,7 @@ fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch: u64) -> f64 {
         start.elapsed()
     };
     // The first run grows the buffers.
-    let [_, elapsed] = [0, COMMANDS].map(&mut run);
+    let [_, elapsed] = [0, COMMANDS].map(run);
     assert_eq!(completed[leader], 2 * COMMANDS);
     elapsed.as_nanos() as f64 / COMMANDS as f64
 }
