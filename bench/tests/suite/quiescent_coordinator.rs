@@ -5,9 +5,9 @@ use consensus_core::{
     Algorithm, Protocol,
     replicated::Options,
     sim::{
-        Settings,
+        RunOptions,
         measure::{Idle, Laboratory},
-        run_hosted,
+        simulate,
     },
 };
 use raft::Raft;
@@ -44,8 +44,7 @@ fn keeps_every_promise<A: Algorithm>() {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),
         };
-        let settings = Settings::default();
-        let outcome = run_hosted::<A>(seed, &settings, &|_| {}, prepare, None, None);
+        let outcome = simulate(seed, RunOptions::default().with_quiescence(prepare)).outcome;
         let violation = &outcome.violation;
         assert!(
             violation.is_none(),

@@ -3,7 +3,7 @@
 use consensus_core::{
     GroupId, Lsn, NodeId, Time,
     fault::FaultKind,
-    sim::{Outcome, Settings, Watch, World, run_groups},
+    sim::{Outcome, RunOptions, Settings, World, simulate},
 };
 use raft::Raft;
 use std::{
@@ -90,20 +90,20 @@ impl Machine {
     }
 }
 
+fn options<'a>(settings: &Settings) -> RunOptions<'a, Raft> {
+    RunOptions::new(settings).with_groups(GROUPS)
+}
+
 #[test]
 fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
     let (mut sum, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
     for seed in 0..60 {
-        let machines = Rc::new(RefCell::new(BTreeMap::<NodeId, Machine>::new()));
-        let watch = |group| -> Watch<Raft> {
-            let (machines, counts) = (Rc::clone(&machines), Rc::clone(&counts));
-            Box::new(move |world, node| {
-                let mut machines = machines.borrow_mut();
-                let machine = machines.entry(node).or_default();
-                machine.see(group, world, node, &mut counts.borrow_mut());
-            })
-        };
-        let outcome = run_groups::<Raft>(seed, &Settings::default(), GROUPS, &|_| {}, Some(&watch));
+        let (mut machines, counts) = (BTreeMap::<NodeId, Machine>::new(), Rc::clone(&counts));
+        let options = options(&Settings::default()).with_watch(move |group, world, node| {
+            let machine = machines.entry(node).or_default();
+            machine.see(group, world, node, &mut counts.borrow_mut());
+        });
+        let outcome = simulate(seed, options).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
         sum.add(&outcome);
     }
@@ -124,7 +124,7 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
     };
     let mut sum = Outcome::default();
     for seed in 0..20 {
-        let outcome = run_groups::<Raft>(seed, &settings, GROUPS, &|_| {}, None);
+        let outcome = simulate(seed, options(&settings)).outcome;
         let count = |kind| outcome.faults.get(&kind).copied().unwrap_or_default();
         // Nodes that are down in the end have not restarted.
         assert!(count(FaultKind::Lost) <= count(FaultKind::Restart) + outcome.nodes as u64);
@@ -147,7 +147,7 @@ fn a_seed_decides_everything_and_a_trace_changes_nothing() {
             operations: 40,
             ..Settings::default()
         };
-        run_groups::<Raft>(seed, &settings, GROUPS, &|_| {}, None)
+        simulate(seed, options(&settings)).outcome
     };
     let traced = run(1, true);
     assert_eq!(traced.trace_hash, run(1, false).trace_hash);
@@ -168,7 +168,8 @@ fn planted_bugs_are_found_although_groups_share_their_syncs() {
     ] {
         let plant = |options: &mut Options| options.fault = Some(fault);
         let found = (0..60).find_map(|seed| {
-            let outcome = run_groups::<Raft>(seed, &Settings::default(), GROUPS, &plant, None);
+            let outcome =
+                simulate(seed, options(&Settings::default()).with_adjustment(plant)).outcome;
             outcome
                 .violation
                 .filter(|violation| violation.property != "liveness")

@@ -7,7 +7,7 @@ use crate::{
 };
 use consensus_core::{
     fault::FaultKind,
-    sim::{Outcome, Settings, minimise, run_watched},
+    sim::{Outcome, RunOptions, Settings, minimise, simulate},
 };
 use serde::Serialize;
 use std::{cell::RefCell, rc::Rc};
@@ -85,13 +85,11 @@ impl Seed {
                 let _ = A::plant(options, bug);
             }
         };
-        run_watched::<A>(
-            self.number,
-            &self.settings,
-            &plant,
-            None,
-            looks.map(watcher),
-        )
+        let mut options = RunOptions::<A>::new(&self.settings).with_adjustment(plant);
+        if let Some(mut watch) = looks.map(watcher::<A>) {
+            options = options.with_watch(move |_, world, node| watch(world, node));
+        }
+        simulate(self.number, options).outcome
     }
 }
 

@@ -92,16 +92,27 @@ fn shards_read_evicted_entries_back_under_faults() {
 /// One machine after another loses its disk, and comes back with an empty one.
 #[test]
 fn machines_may_be_readmitted_under_faults() {
-    let rests = |machine: &mut Shards| machine.may_rest(1);
-    let workload = || Some(Box::new(ListAppend::default()) as Box<dyn sim::Workload>);
+    let settings = Settings {
+        operations: 600,
+        ..Settings::default()
+    };
+    let options = |seed: u64| {
+        let options = sim::RunOptions::<Shards>::new(&settings)
+            .with_workload(Box::new(ListAppend::default()))
+            .with_operator(sim::OperatorTasks::ReplaceDisks);
+        match seed.is_multiple_of(2) {
+            true => options.with_quiescence(|machine| machine.may_rest(1)),
+            false => options,
+        }
+    };
     // Each takes as long as several others.
     let seeds = Some(seeds())
         .filter(|named| *named != SEEDS)
         .unwrap_or(0..20);
-    sim::hold_readmitted::<Shards>(seeds, &|_, _| {}, rests, workload);
+    sim::simulate_seeds(seeds, options);
     // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
     // rejected that leader from then on.
-    sim::hold_readmitted::<Shards>(250..251, &|_, _| {}, rests, workload);
+    sim::simulate_seeds(250..251, options);
 }
 
 /// A transfer over three shards, during which one machine fails permanently after `steps` steps,

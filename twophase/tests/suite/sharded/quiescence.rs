@@ -13,9 +13,9 @@ use consensus_core::{
         store::{Limits, Outcome, StoreService},
     },
     sim::{
-        Settings,
+        RunOptions,
         measure::{Idle, Laboratory},
-        run_hosted,
+        simulate,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -56,8 +56,8 @@ fn quiescent_shards_are_strictly_serializable() {
             _ => |machine| machine.may_rest(2),
         };
         let workload = Box::new(ListAppend::default());
-        let settings = Settings::default();
-        let outcome = run_hosted::<Shards>(seed, &settings, &|_| {}, prepare, Some(workload), None);
+        let options = RunOptions::default().with_quiescence(prepare);
+        let outcome = simulate(seed, options.with_workload(workload)).outcome;
         let violation = &outcome.violation;
         assert!(
             violation.is_none(),
