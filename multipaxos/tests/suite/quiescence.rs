@@ -6,7 +6,7 @@ use consensus_core::{
     fault::FaultKind,
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
-    sim::{Outcome, Settings, run_groups},
+    sim::{Outcome, RunOptions, Settings, simulate},
 };
 use multipaxos::{MultiPaxos, Options, Role};
 
@@ -66,7 +66,7 @@ fn no_order_of_reports_and_messages_leaves_a_group_asleep() {
 fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
     let mut sum = Outcome::default();
     for seed in 0..40 {
-        let outcome = run_groups::<MultiPaxos>(seed, &Settings::default(), 4, &|_| {}, None);
+        let outcome = simulate::<MultiPaxos>(seed, RunOptions::default().with_groups(4)).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
         sum.add(&outcome);
     }
@@ -82,7 +82,8 @@ fn a_quiescent_leader_whose_disk_is_full_hands_over() {
         ..Settings::default()
     };
     for seed in 0..60 {
-        let outcome = run_groups::<MultiPaxos>(seed, &settings, 4, &|_| {}, None);
+        let outcome =
+            simulate::<MultiPaxos>(seed, RunOptions::new(&settings).with_groups(4)).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}");
     }
 }

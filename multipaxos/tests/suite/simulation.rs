@@ -1,10 +1,12 @@
 //! Simulation of Multi-Paxos under every fault that the simulator can inject.
 
 use consensus_core::{
-    Protocol as _,
     fault::FaultKind,
     service::Churn,
-    sim::{Outcome, Settings, hold, hold_operated, hold_readmitted, run_with},
+    sim::{
+        OperatorTasks, Outcome, Settings, hold, run_with,
+        suite::replicated_log::replacements_keep_every_guarantee,
+    },
 };
 use multipaxos::MultiPaxos;
 use std::time::Duration;
@@ -43,9 +45,13 @@ fn operated(options: &mut multipaxos::Options, may_rest: bool) {
 /// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
 #[test]
 fn nodes_may_be_replaced_under_faults() {
-    hold_operated::<MultiPaxos>(0..300, &operated, |node| node.may_rest(1));
+    replacements_keep_every_guarantee::<MultiPaxos>(OperatorTasks::ReplaceNodes, 0..300, operated);
     // These seeds also evict entries from memory.
-    hold_operated::<MultiPaxos>(10_080..10_100, &operated, |node| node.may_rest(1));
+    replacements_keep_every_guarantee::<MultiPaxos>(
+        OperatorTasks::ReplaceNodes,
+        10_080..10_100,
+        operated,
+    );
 }
 
 /// Under their old IDs, with boot numbers that restart.
@@ -57,7 +63,7 @@ fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
         (options.unrest.every, options.learners) = (0, 0);
         (options.phase1, options.phase2) = (None, None);
     };
-    hold_readmitted::<MultiPaxos>(0..100, &adjust, |node| node.may_rest(1), || None);
+    replacements_keep_every_guarantee::<MultiPaxos>(OperatorTasks::ReplaceDisks, 0..100, adjust);
 }
 
 /// A leader without a quorum notices within three and a half rounds, and others campaign after two.
@@ -95,7 +101,7 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::{OperatorRun, first_violation, run_with_operator};
+    use consensus_core::sim::{RunOptions, first_violation, simulate};
     use multipaxos::{Options, PlantedBug};
 
     /// How many seeds each planted bug may survive. A late acceptance has to arrive when its
@@ -119,10 +125,10 @@ mod planted {
     #[test]
     fn a_node_that_asks_only_the_members_in_its_log_is_found() {
         let mut violations = (0..500).filter_map(|seed| {
-            let mut run = OperatorRun::<MultiPaxos>::default();
-            run.prepare = Some(MultiPaxos::ask_only_listed_members);
-            let (outcome, _) = run_with_operator(seed, &Settings::default(), run);
-            outcome.violation
+            let options = RunOptions::default()
+                .with_operator(OperatorTasks::All)
+                .with_preparation(MultiPaxos::ask_only_listed_members);
+            simulate(seed, options).outcome.violation
         });
         assert!(violations.any(|violation| violation.property == "members catch up"));
     }

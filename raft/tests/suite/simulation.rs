@@ -1,11 +1,12 @@
 //! Simulation of Raft under every fault that the simulator can inject.
 
 use consensus_core::{
-    Algorithm, NodeId, Protocol as _,
+    Algorithm, NodeId,
     fault::FaultKind,
     sim::{
-        Outcome, Settings, World, hold_operated, hold_readmitted, measure::Laboratory, run,
-        run_watched, run_with, suite::common::seeds_keep_every_guarantee,
+        OperatorTasks, Outcome, RunOptions, Settings, World, measure::Laboratory, run, run_with,
+        simulate, suite::common::seeds_keep_every_guarantee,
+        suite::replicated_log::replacements_keep_every_guarantee,
     },
 };
 use raft::Raft;
@@ -73,9 +74,13 @@ fn operated(options: &mut raft::Options, may_rest: bool) {
 /// Blank nodes are added, others are removed and their disks destroyed, and named nodes are asked to lead.
 #[test]
 fn nodes_may_be_replaced_under_faults() {
-    hold_operated::<Raft>(0..300, &operated, |node| node.may_rest(1));
+    replacements_keep_every_guarantee::<Raft>(OperatorTasks::ReplaceNodes, 0..300, operated);
     // These seeds also evict entries from memory.
-    hold_operated::<Raft>(10_080..10_120, &operated, |node| node.may_rest(1));
+    replacements_keep_every_guarantee::<Raft>(
+        OperatorTasks::ReplaceNodes,
+        10_080..10_120,
+        operated,
+    );
 }
 
 /// Under their old IDs, with boot numbers that restart.
@@ -86,20 +91,26 @@ fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
         // Churn could remove the vote of a node that the group needs meanwhile.
         options.unrest.every = 0;
     };
-    hold_readmitted::<Raft>(0..250, &adjust, |node| node.may_rest(1), || None);
+    replacements_keep_every_guarantee::<Raft>(OperatorTasks::ReplaceDisks, 0..250, adjust);
 }
 
 /// A seed's options depend on its number, which no command reproduces.
 #[test]
-fn a_failure_while_nodes_are_replaced_names_the_call_that_repeats_it() {
+fn a_failure_while_nodes_are_replaced_names_the_seeds_that_repeat_it() {
     // No configuration allows it.
     let adjust = |options: &mut raft::Options, _| options.heartbeat = Duration::ZERO;
-    for (seed, rest) in [(3, "false), None)"), (4, "true), Some(prepare))")] {
-        let test = || hold_operated::<Raft>(seed..seed + 1, &adjust, |node| node.may_rest(1));
+    for seed in [3, 4] {
+        let test = || {
+            replacements_keep_every_guarantee::<Raft>(
+                OperatorTasks::ReplaceNodes,
+                seed..seed + 1,
+                adjust,
+            )
+        };
         let panic = catch_unwind(test).expect_err("it does not start");
         let text = panic.downcast::<String>().expect("a text");
-        let call = format!("run_operated::<Raft>({seed}, ");
-        assert!(text.contains(&call) && text.ends_with(rest), "{text}");
+        let replay = format!("replay with the seeds {seed}..{}", seed + 1);
+        assert!(text.ends_with(&replay), "{text}");
     }
 }
 
@@ -116,7 +127,7 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
     };
     for seed in 0..100 {
         let mut sent = BTreeSet::new();
-        let watch = move |world: &World<Raft>, node: NodeId| {
+        let watch = move |_, world: &World<Raft>, node: NodeId| {
             let view = |node| world.protocol(node).and_then(Algorithm::view);
             let Some(leader) = view(node) else { return };
             for peer in &leader.peers {
@@ -135,7 +146,8 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
                 }
             }
         };
-        let outcome = run_watched::<Raft>(seed, &settings, &keeps, None, Some(Box::new(watch)));
+        let options = RunOptions::<Raft>::new(&settings).with_adjustment(keeps);
+        let outcome = simulate(seed, options.with_watch(watch)).outcome;
         assert!(outcome.violation.is_none(), "{}", replay(&outcome));
     }
 }
@@ -216,5 +228,54 @@ mod planted {
             }
         }
         assert!(survived.is_empty(), "{survived:?} survived their seeds");
+    }
+}
+
+#[test]
+#[allow(deprecated)]
+fn the_released_entry_points_take_the_steps_of_their_replacements() {
+    use OperatorTasks::{All, ReplaceDisks, ReplaceNodes};
+    use consensus_core::{Protocol, sim};
+    let settings = &Settings {
+        operations: 20,
+        ..Settings::default()
+    };
+    let (options, operator) = (
+        || RunOptions::<Raft>::new(settings),
+        sim::OperatorRun::<Raft>::default,
+    );
+    let quiesce: fn(&mut Raft) = |node| Protocol::may_rest(node, 1);
+    for (released, options) in [
+        (
+            sim::run_watched::<Raft>(1, settings, &|_| {}, None, Some(Box::new(|_, _| {}))),
+            options(),
+        ),
+        (
+            sim::run_hosted(1, settings, &|_| {}, quiesce, None, None),
+            options().with_quiescence(quiesce),
+        ),
+        (
+            sim::run_groups::<Raft>(1, settings, 2, &|_| {}, None),
+            options().with_groups(2),
+        ),
+        (
+            sim::run_operated::<Raft>(1, settings, &|_| {}, None).0,
+            options().with_operator(ReplaceNodes),
+        ),
+        (
+            sim::run_readmitted::<Raft>(1, settings, &|_| {}, None, None).0,
+            options().with_operator(ReplaceDisks),
+        ),
+        (
+            sim::run_with_operator(1, settings, operator()).0,
+            options().with_operator(All),
+        ),
+        (
+            sim::run_groups_with_operator(1, settings, 2, operator()).0,
+            options().with_operator(All).with_groups(2),
+        ),
+    ] {
+        assert!(released.events > 0, "{options:?}");
+        assert_eq!(released.trace_hash, simulate(1, options).outcome.trace_hash);
     }
 }

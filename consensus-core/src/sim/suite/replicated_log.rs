@@ -7,13 +7,14 @@ use crate::{
     },
     log::Commands,
     sim::{
-        DriverBug, OperatorRun, Outcome, Settings, Watch, World,
+        DriverBug, OperatorTasks, Outcome, RunOptions, Settings, World,
         bare::Bare,
-        hold, hold_with_operator,
+        hold,
         manual_cluster::Cluster,
         measure::{Idle, Laboratory},
-        run_groups_with_operator, run_hosted, run_with, run_with_operator,
+        run_with,
         scenario::{Configure, LogWords, REPLICATED_LOG, play_shared},
+        simulate, simulate_seeds,
     },
 };
 use alloc::{boxed::Box, collections::BTreeSet, rc::Rc, vec, vec::Vec};
@@ -97,10 +98,36 @@ pub fn logs_may_be_evicted_from_memory_under_faults<A: LogProtocol>(seeds: Range
     assert!(reads > 2_000, "only {reads} reads");
 }
 
+fn with_operator<'a, A: LogProtocol>() -> RunOptions<'a, A> {
+    RunOptions::default().with_operator(OperatorTasks::All)
+}
+
+/// An operator replaces nodes, or their disks. Even seeds quiesce, and pass `true` to `adjust`.
+pub fn replacements_keep_every_guarantee<A: LogProtocol>(
+    tasks: OperatorTasks,
+    seeds: Range<u64>,
+    adjust: fn(&mut A::Options, bool),
+) {
+    let mut settings = Settings::default();
+    if tasks == OperatorTasks::ReplaceDisks {
+        // Long enough to lose several disks in turn.
+        settings.operations = 600;
+    }
+    simulate_seeds(seeds, |seed| {
+        let quiesces = seed.is_multiple_of(2);
+        let options = RunOptions::<A>::new(&settings)
+            .with_operator(tasks)
+            .with_adjustment(move |options| adjust(options, quiesces));
+        match quiesces {
+            true => options.with_quiescence(|node| node.may_rest(1)),
+            false => options,
+        }
+    });
+}
+
 /// An operator changes members, replaces disks, backs up and restores.
 pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
-    let run = |seed| run_with_operator::<A>(seed, &Settings::default(), OperatorRun::default());
-    let actions = hold_with_operator(seeds, run);
+    let actions = simulate_seeds(seeds, |_| with_operator::<A>()).operated;
     for (name, count) in actions.counts() {
         assert!(count >= 5 || name == "quorum_lost", "{name}: {actions:?}");
     }
@@ -109,9 +136,7 @@ pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(se
 /// The same with three groups on each machine.
 pub fn any_history_on_hosts_of_groups_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
     let count = seeds.end - seeds.start;
-    let settings = Settings::default();
-    let run = |seed| run_groups_with_operator::<A>(seed, &settings, 3, OperatorRun::default());
-    let actions = hold_with_operator(seeds, run);
+    let actions = simulate_seeds(seeds, |_| with_operator::<A>().with_groups(3)).operated;
     assert!(
         actions.readmitted > count && actions.restored > 0,
         "{actions:?}"
@@ -120,12 +145,7 @@ pub fn any_history_on_hosts_of_groups_keeps_every_guarantee<A: LogProtocol>(seed
 
 /// The seed also determines the operator's actions.
 pub fn the_same_seed_takes_the_same_steps_with_an_operator<A: LogProtocol>() {
-    let hash = |seed| {
-        let run = OperatorRun::<A>::default();
-        run_with_operator(seed, &Settings::default(), run)
-            .0
-            .trace_hash
-    };
+    let hash = |seed| simulate(seed, with_operator::<A>()).outcome.trace_hash;
     let hashes = || [1, 2, 3, 4].map(hash);
     assert_eq!(hashes(), hashes());
 }
@@ -133,12 +153,8 @@ pub fn the_same_seed_takes_the_same_steps_with_an_operator<A: LogProtocol>() {
 /// The invariants notice a driver that never calls [`Algorithm::set_own_disk`].
 pub fn a_node_that_does_not_know_its_disk_is_found<A: LogProtocol>(seeds: Range<u64>) {
     let mut violations = seeds.filter_map(|seed| {
-        let run = OperatorRun::<A> {
-            planted: Some(DriverBug::OwnDiskNotSet),
-            ..OperatorRun::default()
-        };
-        let (outcome, _) = run_with_operator(seed, &Settings::default(), run);
-        outcome.violation
+        let options = with_operator::<A>().with_driver_bug(DriverBug::OwnDiskNotSet);
+        simulate(seed, options).outcome.violation
     });
     let liveness = ["liveness", "members catch up"];
     assert!(violations.any(|violation| !liveness.contains(&violation.property)));
@@ -178,7 +194,7 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
             _ => |node| node.may_rest(3),
         };
         let (counts, mut quiescent) = (Rc::clone(&counts), BTreeSet::new());
-        let watch: Watch<A> = Box::new(move |world: &World<A>, id: NodeId| {
+        let options = RunOptions::default().with_watch(move |_, world: &World<A>, id: NodeId| {
             let leader = world.protocol(id).filter(|node| node.leader() == Some(id));
             match leader.is_some_and(|node| !node.is_awake()) {
                 false if quiescent.remove(&id) => counts[0].update(|count| count + 1),
@@ -191,8 +207,11 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
         } else {
             |_: &mut A::Options| {}
         };
-        let settings = Settings::default();
-        run_hosted::<A>(seed, &settings, &adjust, prepare, None, Some(watch))
+        simulate(
+            seed,
+            options.with_adjustment(adjust).with_quiescence(prepare),
+        )
+        .outcome
     }));
     assert!(counts.iter().all(|count| count.get() > 1_000), "{counts:?}");
 }
