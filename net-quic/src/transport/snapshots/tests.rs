@@ -23,7 +23,6 @@ use tokio::sync::{Notify, mpsc};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 /// Only a failing test reaches this timeout.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) fn endpoint(authority: &ClusterCa, node: u16, limits: Limits) -> Endpoint {
     let node = NodeId(node);
