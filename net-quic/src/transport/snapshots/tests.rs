@@ -22,7 +22,6 @@ use std::{collections::BTreeMap, path::Path, sync::atomic::AtomicU64};
 use tokio::sync::{Notify, mpsc};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
-/// Only a failing test reaches this timeout.
 
 pub(crate) fn endpoint(authority: &ClusterCa, node: u16, limits: Limits) -> Endpoint {
     let node = NodeId(node);
