@@ -58,6 +58,7 @@ fn at(step: Step) -> impl FnOnce(io::Error) -> Failure {
 }
 
 /// Replaces `target`, a file in a data directory, by way of its sibling `temporary`.
+/// Feature `wal`.
 ///
 /// # Errors
 /// Any I/O error, and if the file system cannot sync directories.
@@ -73,6 +74,7 @@ pub fn replace_file(
 
 /// Replaces an operator's file, such as a key, which may be on a file system that cannot sync
 /// directories. The caller has created `file` at `temporary` with the right owner and mode.
+/// Feature `wal`.
 ///
 /// # Errors
 /// Any I/O error. The temporary file is then left to the caller.
