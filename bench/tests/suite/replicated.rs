@@ -71,7 +71,15 @@ fn the_same_seed_takes_the_same_steps() {
 fn responding_without_proof_of_leadership_is_found() {
     use consensus_core::sim::first_violation;
     const SEEDS: u64 = 100;
-    let plant = |options: &mut <OverRaft as Algorithm>::Options| options.unproven = true;
+    let plant = |options: &mut <OverRaft as Algorithm>::Options| {
+        options.unproven = true;
+        // The bug shows only while a deposed host keeps running, which these options make common.
+        options.replicas = None;
+        options.group = raft::Options {
+            check_quorum: false,
+            ..Default::default()
+        };
+    };
     let found = first_violation::<OverRaft>(0..SEEDS, &Settings::default(), &plant);
     println!("{found:?}");
     assert!(found.is_some(), "it survived {SEEDS} seeds");
