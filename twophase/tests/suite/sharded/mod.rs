@@ -270,7 +270,12 @@ mod planted {
     #[test]
     fn a_leader_without_proof_is_found() {
         is_found("no proof", &|options| {
-            options.fault = Some(PlantedBug::UnprovenLeader)
+            options.fault = Some(PlantedBug::UnprovenLeader);
+            // The bug shows only while a deposed host keeps running, which this makes common.
+            options.group = raft::Options {
+                check_quorum: false,
+                ..Default::default()
+            };
         });
     }
 
