@@ -9,6 +9,7 @@
 //! |---|---|---|
 //! | a read made for this call | everything | it cannot be |
 //! | the cache of values that the protocol reported | picking the version to propose | the proposal is superseded, and a read follows |
+//! | none: a key that this node has never seen is taken for new | proposing version 1 | the same |
 //!
 //! A mismatch is never reported from the cache. Calls on one key run one at a time in arrival
 //! order, and consecutive gets share one read.
@@ -46,11 +47,12 @@ use super::{Answer, Call, CallId, Outbox, Refusal, Service, is_too_much};
 use crate::{
     NodeId, Protocol, Sequence, Time, Token,
     contract::register::{Event, Instance, Key, Reason, Request, Version},
+    hashed::HashedMap,
     kv::{self, Operation, Outcome},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
-use cache::Cache;
+use cache::{Cache, Lookup};
 use core::time::Duration;
 use envelope::Fate;
 use queue::{Job, Kind, Queue, Running, Step};
@@ -66,7 +68,7 @@ pub struct Limits {
     /// that would bring the total size of their values above 64 MiB. Default: 65,536.
     pub calls_max: usize,
     /// Maximum number of keys whose newest known value is cached; at least one. The least recently
-    /// updated key is evicted first. A put on an uncached key reads before it writes. Default:
+    /// updated key is evicted first. A put on an evicted key reads before it writes. Default:
     /// 65,536.
     pub cached_keys_max: usize,
     /// The maximum size of a value, in bytes. Default: 1 MiB.
@@ -94,11 +96,11 @@ pub struct RegisterService {
     node: NodeId,
     limits: Limits,
     tokens: u64,
-    queues: BTreeMap<Key, Queue>,
+    queues: HashedMap<Key, Queue>,
     /// The key of each request in flight.
-    running: BTreeMap<Token, Key>,
+    running: HashedMap<Token, Key>,
     /// For each pending call, its key and the size of the value that it would write.
-    calls: BTreeMap<CallId, (Key, usize)>,
+    calls: HashedMap<CallId, (Key, usize)>,
     /// The sum of those sizes.
     bytes: usize,
     cache: Cache,
@@ -129,9 +131,9 @@ impl RegisterService {
             node,
             limits,
             tokens: 0,
-            queues: BTreeMap::new(),
-            running: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            queues: HashedMap::new(),
+            running: HashedMap::new(),
+            calls: HashedMap::new(),
             bytes: 0,
             cache: Cache::new(limits.cached_keys_max),
         }
@@ -179,40 +181,43 @@ impl RegisterService {
         };
         self.calls.insert(call.id, (key.clone(), bytes));
         self.bytes += bytes;
-        let queue = self.queues.entry(key.clone()).or_default();
-        queue.waiting.push_back(Job {
+        let job = Job {
             id: call.id,
             identity,
             kind,
             since: sink.now,
             is_proposed: false,
             unresolved: None,
-        });
-        self.run(&key, sink);
+        };
+        // A key has a queue only while a request is in flight.
+        match self.queues.get_mut(&key) {
+            Some(queue) => queue.waiting.push_back(job),
+            None => self.start(&key, job, sink),
+        }
     }
 
     /// Starts the first queued call on `key`, unless one is already running.
     fn run(&mut self, key: &Key, sink: &mut Sink<'_>) {
         // Loop, because some calls complete immediately.
-        while self.run_next(key, sink) {}
+        while let Some(queue) = self.queues.get_mut(key)
+            && queue.running.is_none()
+        {
+            let Some(job) = queue.waiting.pop_front() else {
+                self.queues.remove(key);
+                return;
+            };
+            self.start(key, job, sink);
+        }
     }
 
-    /// Starts one call. Returns whether it has already completed, so that the next can start.
-    fn run_next(&mut self, key: &Key, sink: &mut Sink<'_>) -> bool {
-        let Some(queue) = self.queues.get_mut(key) else {
-            return false;
-        };
-        if queue.running.is_some() {
-            return false;
-        }
-        let Some(job) = queue.waiting.pop_front() else {
-            self.queues.remove(key);
-            return false;
-        };
+    /// Starts a call on a key that has no request in flight.
+    fn start(&mut self, key: &Key, job: Job, sink: &mut Sink<'_>) {
         match &job.kind {
             Kind::Get => {
                 let mut jobs = alloc::vec![job];
-                jobs.extend(queue.further_gets());
+                if let Some(queue) = self.queues.get_mut(key) {
+                    jobs.extend(queue.further_gets());
+                }
                 self.read(key, jobs, sink);
             }
             Kind::Put { .. } => self.put(key, job, sink),
@@ -227,20 +232,25 @@ impl RegisterService {
                 }
             }
         }
-        let queue = self.queues.get(key);
-        queue.is_some_and(|queue| queue.running.is_none())
     }
 
     /// Proposes the version after the newest known one.
     fn put(&mut self, key: &Key, job: Job, sink: &mut Sink<'_>) {
-        let Some((newest, value)) = self.cache.newest(key) else {
-            return self.read(key, alloc::vec![job], sink);
-        };
-        if Envelope::executes(value, (job.identity, job.kind.value())) {
+        let newest = match self.cache.lookup(key) {
             // An earlier attempt by the client wrote this value through another node. Read to check
             // that it is still the newest.
+            Lookup::Known(_, value)
+                if Envelope::executes(value, (job.identity, job.kind.value())) =>
+            {
+                None
+            }
+            Lookup::Known(newest, _) => Some(newest),
+            Lookup::Forgotten => None,
+            Lookup::New => Some(Version::ZERO),
+        };
+        let Some(newest) = newest else {
             return self.read(key, alloc::vec![job], sink);
-        }
+        };
         if sink.now.since(job.since) > PUT_WITHIN {
             let answer = match job.is_proposed {
                 true => Answer::Unknown,
@@ -253,7 +263,9 @@ impl RegisterService {
 
     fn request(&mut self, key: &Key, running: Running, request: Request, sink: &mut Sink<'_>) {
         self.running.insert(running.token, key.clone());
-        self.queues.entry(key.clone()).or_default().running = Some(running);
+        self.queues
+            .get_or_insert_with(key, || (key.clone(), Queue::default()))
+            .running = Some(running);
         sink.requests.push(request);
     }
 
@@ -301,7 +313,7 @@ impl RegisterService {
                 key: key.clone(),
                 version,
             },
-            value: kv::encode(&envelope),
+            value: envelope.to_bytes(),
         };
         self.request(key, running, request, sink);
     }
@@ -407,7 +419,12 @@ impl RegisterService {
             return;
         };
         for job in running.jobs {
-            if Envelope::executes(&value, (job.identity, job.kind.value())) {
+            // A put proposes version 1 without a read, so an equal write of another node may be of
+            // any age. `put` checks that it is still the newest.
+            let may_be_old = instance.version == Version(1)
+                && matches!(job.kind, Kind::Put { .. })
+                && Envelope::writer(&value) != Some(self.node);
+            if !may_be_old && Envelope::executes(&value, (job.identity, job.kind.value())) {
                 self.written(job.id, instance.version, sink);
                 continue;
             }

@@ -3,92 +3,156 @@
 
 use crate::{
     contract::register::{Key, Version},
+    hashed::HashedMap,
     wire::kept,
 };
-use alloc::collections::BTreeMap;
+use alloc::{vec, vec::Vec};
 use bytes::Bytes;
 
-#[derive(Clone, Debug)]
-struct Known {
-    version: Version,
-    value: Bytes,
-    learned: u64,
+/// The result of a lookup.
+pub(super) enum Lookup<'a> {
+    /// The newest known version and its value.
+    Known(Version, &'a Bytes),
+    /// The key was cached before, so it probably has a value.
+    Forgotten,
+    /// This node has never learned anything about the key.
+    New,
 }
+
+#[derive(Clone, Debug, Default)]
+struct Entry {
+    key: Key,
+    /// `None` once it is known to be stale.
+    newest: Option<(Version, Bytes)>,
+    /// The neighbours in a ring that is ordered by the last update.
+    older: usize,
+    newer: usize,
+}
+
+/// The entry that closes the ring, between the newest and the oldest. It has no key.
+const ANCHOR: usize = 0;
 
 /// Holds a bounded number of keys and evicts the least recently updated one.
 #[derive(Clone, Debug)]
 pub(super) struct Cache {
     keys_max: usize,
-    known: BTreeMap<Key, Known>,
-    /// The keys in the order of their last update.
-    order: BTreeMap<u64, Key>,
-    clock: u64,
+    positions: HashedMap<Key, usize>,
+    entries: Vec<Entry>,
+    /// A Bloom filter of the evicted keys, with one hash function. Empty until the first eviction.
+    evicted: Vec<u64>,
 }
 
 impl Cache {
-    pub(super) const fn new(keys_max: usize) -> Self {
+    pub(super) fn new(keys_max: usize) -> Self {
         Self {
-            keys_max,
-            known: BTreeMap::new(),
-            order: BTreeMap::new(),
-            clock: 0,
+            keys_max: keys_max.max(1),
+            positions: HashedMap::new(),
+            entries: vec![Entry::default()],
+            evicted: Vec::new(),
+        }
+    }
+
+    pub(super) fn lookup(&self, key: &Key) -> Lookup<'_> {
+        match self
+            .positions
+            .get(key)
+            .map(|position| &self.entries[*position].newest)
+        {
+            Some(Some((version, value))) => Lookup::Known(*version, value),
+            None if !self.may_be_evicted(key) => Lookup::New,
+            Some(None) | None => Lookup::Forgotten,
         }
     }
 
     pub(super) fn version(&self, key: &Key) -> Option<Version> {
-        self.known.get(key).map(|known| known.version)
-    }
-
-    pub(super) fn newest(&self, key: &Key) -> Option<(Version, &Bytes)> {
-        let known = self.known.get(key)?;
-        Some((known.version, &known.value))
+        match self.lookup(key) {
+            Lookup::Known(version, _) => Some(version),
+            Lookup::Forgotten | Lookup::New => None,
+        }
     }
 
     /// The cached value, if it is that of exactly this version.
     pub(super) fn value(&self, key: &Key, version: Version) -> Option<&Bytes> {
-        self.known
-            .get(key)
-            .filter(|known| known.version == version)
-            .map(|known| &known.value)
+        match self.lookup(key) {
+            Lookup::Known(known, value) if known == version => Some(value),
+            _ => None,
+        }
     }
 
     /// Records that `value` was chosen.
     pub(super) fn learn(&mut self, key: &Key, version: Version, value: &Bytes) {
-        if self.version(key).is_some_and(|known| known >= version) {
-            return;
-        }
-        self.clock += 1;
-        let known = Known {
-            version,
-            value: kept(value),
-            learned: self.clock,
-        };
-        let key = match self.known.get_mut(key) {
-            Some(old) => {
-                let learned = core::mem::replace(old, known).learned;
-                self.order.remove(&learned)
-            }
-            None => {
-                // Copy the key: a slice would keep the first value's buffer alive while the key is
-                // cached.
-                let key = Key::copy_from_slice(key);
-                self.known.insert(key.clone(), known);
-                Some(key)
-            }
-        };
-        self.order.extend(key.map(|key| (self.clock, key)));
-        while self.known.len() > self.keys_max.max(1) {
-            let Some((_, oldest)) = self.order.pop_first() else {
-                return;
-            };
-            self.known.remove(&oldest);
+        let position = self.positions.get(key).copied();
+        let position = position.unwrap_or_else(|| self.insert(key));
+        let newest = &mut self.entries[position].newest;
+        if newest.as_ref().is_none_or(|(known, _)| *known < version) {
+            *newest = Some((version, kept(value)));
+            self.move_to_newest(position);
         }
     }
 
     pub(super) fn forget(&mut self, key: &Key) {
-        if let Some(known) = self.known.remove(key) {
-            self.order.remove(&known.learned);
+        if let Some(position) = self.positions.get(key) {
+            self.entries[*position].newest = None;
         }
+    }
+
+    /// Returns the position of an empty entry for `key`.
+    fn insert(&mut self, key: &Key) -> usize {
+        let position = if self.positions.len() < self.keys_max {
+            let position = self.entries.len();
+            self.entries.push(Entry {
+                older: position,
+                newer: position,
+                ..Entry::default()
+            });
+            position
+        } else {
+            self.evict_oldest()
+        };
+        // Copy the key: a slice would keep the first value's buffer alive while the key is cached.
+        let key = Key::copy_from_slice(key);
+        self.entries[position].key = key.clone();
+        self.positions.insert(key, position);
+        position
+    }
+
+    fn evict_oldest(&mut self) -> usize {
+        let oldest = self.entries[ANCHOR].newer;
+        self.entries[oldest].newest = None;
+        let key = &self.entries[oldest].key;
+        self.positions.remove(key);
+        let (word, bit) = self.filter_bit(key);
+        self.evicted.resize(self.keys_max, 0);
+        self.evicted[word] |= bit;
+        oldest
+    }
+
+    fn move_to_newest(&mut self, position: usize) {
+        let Entry { older, newer, .. } = self.entries[position];
+        self.link(older, newer);
+        self.link(self.entries[ANCHOR].older, position);
+        self.link(position, ANCHOR);
+    }
+
+    fn link(&mut self, older: usize, newer: usize) {
+        self.entries[older].newer = newer;
+        self.entries[newer].older = older;
+    }
+
+    fn may_be_evicted(&self, key: &Key) -> bool {
+        let (word, bit) = self.filter_bit(key);
+        self.evicted.get(word).is_some_and(|word| word & bit != 0)
+    }
+
+    /// Uses FNV-1a, which unlike the map's hash is the same on every machine, so seeds replay.
+    fn filter_bit(&self, key: &Key) -> (usize, u64) {
+        let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        });
+        (
+            (hash / 64 % self.keys_max as u64) as usize,
+            1 << (hash % 64),
+        )
     }
 }
 
@@ -102,7 +166,7 @@ mod tests {
         let mut cache = Cache::new(2);
         let mut learn = |key: &Bytes, version, value: &Bytes| {
             cache.learn(key, Version(version), value);
-            cache.known.len()
+            cache.positions.len()
         };
         learn(&arrived.slice(..8), 1, &arrived.slice(8..));
         learn(&arrived.slice(..8), 2, &arrived.slice(..100));
@@ -110,6 +174,24 @@ mod tests {
         learn(&"second".into(), 1, &arrived);
         assert_eq!(learn(&"third".into(), 1, &arrived), 2);
         assert_eq!(cache.version(&arrived.slice(..8)), None, "the oldest one");
-        assert_eq!(cache.order.len(), 2);
+        assert_eq!(cache.entries.len(), 1 + 2);
+    }
+
+    #[test]
+    fn the_least_recently_updated_key_is_evicted_and_is_not_taken_for_new() {
+        let mut cache = Cache::new(3);
+        for (version, key) in (1..).zip(["a", "b", "c", "a", "a", "d", "c", "e"]) {
+            assert!(
+                cache.version(&key.into()).is_some()
+                    || matches!(cache.lookup(&key.into()), Lookup::New)
+            );
+            cache.learn(&key.into(), Version(version), &Bytes::new());
+        }
+        let is_forgotten =
+            |key: &'static str| matches!(cache.lookup(&key.into()), Lookup::Forgotten);
+        assert_eq!(
+            ["a", "b", "c", "d", "e"].map(is_forgotten),
+            [true, true, false, false, false]
+        );
     }
 }

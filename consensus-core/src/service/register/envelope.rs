@@ -79,13 +79,15 @@ impl Envelope {
     ) -> Self {
         let (mut earlier, mut since) = match before.and_then(Self::open) {
             Some(Self::Write {
-                node,
+                node: writer,
                 identity,
                 mut earlier,
                 since,
                 ..
             }) => {
-                earlier.insert(0, (version, (node, identity)));
+                if writer != node {
+                    earlier.insert(0, (version, (writer, identity)));
+                }
                 (earlier, since)
             }
             // Before the first write, or after a value that this service did not propose.
@@ -104,6 +106,21 @@ impl Envelope {
             earlier,
             since,
         }
+    }
+
+    /// Encodes the envelope into a buffer that need not grow.
+    pub(super) fn to_bytes(&self) -> Bytes {
+        /// An upper bound for a node, an identity, a version and two lengths.
+        const WRITE_BYTES_MAX: usize = 64;
+        let Self::Write { value, earlier, .. } = self;
+        let mut bytes = Vec::with_capacity(value.len() + WRITE_BYTES_MAX * (1 + earlier.len()));
+        self.encode(&mut bytes);
+        bytes.into()
+    }
+
+    /// The node that proposed `chosen`, if this service did.
+    pub(super) fn writer(chosen: &Bytes) -> Option<NodeId> {
+        Self::open(chosen).map(|Self::Write { node, .. }| node)
     }
 
     /// Decodes a value. Returns `None` if this service did not propose it.

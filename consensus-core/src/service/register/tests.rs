@@ -203,11 +203,9 @@ fn of(node: u16, version: u64, before: Option<&Bytes>) -> Bytes {
 }
 
 #[test]
-fn a_put_reads_once_and_then_trusts_its_cache() {
+fn a_put_on_a_new_key_proposes_version_1_and_then_trusts_its_cache() {
     let mut s = story(1);
     s.call(&put("x"));
-    let read = s.read();
-    s.found(read, 0, &Bytes::new());
     let (token, version, value) = s.proposal();
     assert_eq!(version, 1);
     s.chosen(Some(token), 1, &value);
@@ -220,8 +218,6 @@ fn a_put_reads_once_and_then_trusts_its_cache() {
 fn a_put_that_loses_a_version_continues_at_the_next() {
     let mut s = story(1);
     s.call(&put("x"));
-    let read = s.read();
-    s.found(read, 0, &Bytes::new());
     let (token, ..) = s.proposal();
     let others = of(2, 1, None);
     s.chosen(Some(token), 1, &others);
@@ -299,8 +295,6 @@ fn superseded_write_finds_its_own_id_in_later_versions() {
 fn a_superseded_write_does_not_take_that_of_another_node_for_its_own() {
     let mut s = story(1);
     s.call(&put("mine"));
-    let read = s.read();
-    s.found(read, 0, &Bytes::new());
     let (token, ..) = s.proposal();
     s.superseded(token, 1, true);
     let identity = Identity {
@@ -319,8 +313,6 @@ fn a_superseded_write_does_not_take_that_of_another_node_for_its_own() {
 fn a_superseded_write_that_lost_is_tried_again() {
     let mut s = story(1);
     s.call(&put("x"));
-    let read = s.read();
-    s.found(read, 0, &Bytes::new());
     let (token, ..) = s.proposal();
     s.superseded(token, 1, true);
     let read = s.read();
@@ -336,8 +328,6 @@ fn a_superseded_write_that_lost_is_tried_again() {
 fn a_superseded_write_older_than_the_names_is_unknown() {
     let mut s = story(1);
     s.call(&put("x"));
-    let read = s.read();
-    s.found(read, 0, &Bytes::new());
     let (token, _, mine) = s.proposal();
     s.superseded(token, 1, true);
     let mut newest = mine;
@@ -390,15 +380,15 @@ fn a_get_returns_the_clients_value() {
 fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
     let mut s = story(1);
     let first = s.call(&put("x"));
-    let token = s.read();
+    let (token, ..) = s.proposal();
     let second = s.call(&put("y"));
     Service::abandon(&mut s.service, Time::ZERO, first, &mut s.out);
     assert_eq!(s.out.requests.remove(0), Request::Cancel { token });
-    let read = s.read();
-    s.found(token, 0, &Bytes::new());
+    let (next, ..) = s.proposal();
+    s.chosen(Some(token), 1, &of(2, 1, None));
     assert_eq!(s.out.answers, []);
     Service::abandon(&mut s.service, Time::ZERO, second, &mut s.out);
-    assert_eq!(s.request(), Request::Cancel { token: read });
+    assert_eq!(s.request(), Request::Cancel { token: next });
     assert_eq!(s.service.waiting(), 0);
 }
 
@@ -451,7 +441,7 @@ fn burst_of_long_values_is_rejected() {
 fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
     let mut s = story(1);
     s.call(&put("x"));
-    let token = s.read();
+    let (token, ..) = s.proposal();
     s.hear(Event::Rejected {
         token,
         reason: Reason::Busy,

@@ -37,6 +37,10 @@ fn a_repeated_put_finds_its_own_write() {
             s.chosen(None, 2, &mine);
         }
         s.call(&put("x"));
+        if !is_known {
+            let (token, version, _) = s.proposal();
+            s.superseded(token, version, false);
+        }
         let read = s.read();
         s.found(read, 2, &mine);
         assert_eq!(s.outcome(), written(2));
@@ -103,4 +107,21 @@ fn a_put_that_was_held_up_overwrites_nothing_newer() {
     let read = s.read();
     s.found(read, 3, &newer);
     assert_eq!(s.answer().0, next);
+}
+
+/// A peer that lags may report version 1 as chosen long after it was overwritten.
+#[test]
+fn a_put_on_an_unknown_key_is_not_completed_by_an_old_equal_write() {
+    let mut s = story(1);
+    s.call(&put("x"));
+    let (token, ..) = s.proposal();
+    let identity = Identity {
+        client: ClientId(1),
+        sequence: Sequence(1),
+    };
+    let old = Envelope::after(Version::ZERO, None, NodeId(2), identity, "x".into(), 8).to_bytes();
+    s.chosen(Some(token), 1, &old);
+    let read = s.read();
+    s.found(read, 2, &of(3, 2, Some(&old)));
+    assert_eq!(s.proposal().1, 3);
 }
