@@ -32,13 +32,15 @@
 //! `reader.rs` explains how a reader distinguishes a chosen value from one that is only accepted.
 
 use crate::{
-    Message, Paxos, Record, message::Acceptance, proposer::LocalResponse, reclaim::Cursor,
+    Message, Paxos, Record,
+    message::Acceptance,
+    proposer::LocalResponse,
+    slots::{SlotId, Slots},
 };
-use alloc::collections::BTreeMap;
 use bytes::Bytes;
 use consensus_core::{
     Ballot, Effects, Lsn, NodeId,
-    contract::register::{Instance, Key, Version},
+    contract::register::{Instance, Version},
     wire::kept,
 };
 use core::hash;
@@ -75,7 +77,7 @@ impl hash::Hash for Oldest {
 /// An acceptor's decision on a `Prepare` or an `Accept`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// The request is granted. `changed` is true if the state changed and must be persisted.
+    /// The request is granted. `changed` is true if the state changed and a record was appended.
     Yes { changed: bool },
     /// The acceptor has promised a higher ballot.
     Reject { promised: Ballot },
@@ -104,88 +106,104 @@ impl Register {
             .filter(|(accepted, _)| *accepted == version)
             .map(|(_, acceptance)| acceptance)
     }
-}
 
-/// All registers of one acceptor.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Acceptor {
-    pub(crate) registers: BTreeMap<Key, Register>,
-    pub(crate) cursor: Option<Cursor>,
-}
-
-impl Acceptor {
-    pub(crate) fn count(&self) -> usize {
-        self.registers.len()
-    }
-
-    pub(crate) fn register(&self, key: &Key) -> Option<&Register> {
-        self.registers.get(key)
-    }
-
-    /// The ballot promised for `instance`, or zero if there is none.
-    pub(crate) fn promised(&self, instance: &Instance) -> Ballot {
-        self.registers
-            .get(&instance.key)
-            .filter(|register| register.version == instance.version)
-            .map_or(Ballot::ZERO, |register| register.promised)
-    }
-
-    /// Phase 1b.
-    fn prepare(&mut self, instance: &Instance, ballot: Ballot) -> (Verdict, &mut Register) {
-        let register = entry(&mut self.registers, &instance.key);
-        if let Some(rejection) = register.verdict(instance.version, ballot) {
-            return (rejection, register);
+    /// The ballot promised for `version`, or zero if there is none.
+    pub(crate) fn promised_for(&self, version: Version) -> Ballot {
+        match self.version == version {
+            true => self.promised,
+            false => Ballot::ZERO,
         }
-        let changed = (register.version, register.promised) != (instance.version, ballot);
-        if let Some(cursor) = self.cursor.as_mut().filter(|_| changed) {
+    }
+
+    /// The newest version of which a value is accepted, or zero.
+    pub(crate) fn accepted_version(&self) -> Version {
+        self.accepted
+            .as_ref()
+            .map_or(Version::ZERO, |(version, _)| *version)
+    }
+
+    fn promise(&mut self, version: Version, ballot: Ballot, lsn: Lsn) {
+        (self.version, self.promised) = (version, ballot);
+        if self.accepted.is_none() {
+            self.oldest = Oldest(lsn);
+        }
+    }
+}
+
+impl Paxos {
+    /// Phase 1b.
+    fn try_promise(
+        &mut self,
+        slot: SlotId,
+        instance: &Instance,
+        ballot: Ballot,
+        effects: &mut Effects<Self>,
+    ) -> Verdict {
+        let register = self.slots.register_for_request(slot);
+        if let Some(rejection) = register.verdict(instance.version, ballot) {
+            return rejection;
+        }
+        if (register.version, register.promised) == (instance.version, ballot) {
+            return Verdict::Yes { changed: false };
+        }
+        let lsn = effects.persist(Record::Promised {
+            instance: instance.clone(),
+            ballot,
+        });
+        register.promise(instance.version, ballot, lsn);
+        if let Some(cursor) = &mut self.cursor {
             cursor.logged(&instance.key, &[]);
         }
-        (register.version, register.promised) = (instance.version, ballot);
-        (Verdict::Yes { changed }, register)
+        Verdict::Yes { changed: true }
     }
 
     /// Phase 2b. Accepting a ballot raises the promise to that ballot
     /// [Lamport01 §2.3 leaves this open]. Otherwise an acceptor that accepted ballot 2 without
-    /// seeing its `Prepare` could then accept ballot 1. `raise` is false only for an injected bug.
-    fn accept(
+    /// seeing its `Prepare` could then accept ballot 1.
+    fn try_accept(
         &mut self,
+        slot: SlotId,
         instance: &Instance,
         ballot: Ballot,
-        value: &Bytes,
-        raise: bool,
-    ) -> (Verdict, &mut Register) {
-        let register = entry(&mut self.registers, &instance.key);
+        value: Bytes,
+        effects: &mut Effects<Self>,
+    ) -> Verdict {
+        let register = self.slots.register_for_request(slot);
         if let Some(rejection) = register.verdict(instance.version, ballot) {
-            return (rejection, register);
+            return rejection;
         }
         if let Some(held) = register.accepted_of(instance.version)
             && held.ballot == ballot
         {
-            let same = held.value == *value;
-            let verdict = if same {
-                Verdict::Yes { changed: false }
-            } else {
-                Verdict::Conflict
+            return match held.value == value {
+                true => Verdict::Yes { changed: false },
+                false => Verdict::Conflict,
             };
-            return (verdict, register);
         }
         if let Some(cursor) = &mut self.cursor {
-            cursor.logged(&instance.key, value);
+            cursor.logged(&instance.key, &value);
         }
         let acceptance = Acceptance {
             ballot,
-            value: kept(value),
+            value: kept(&value),
         };
         register.accepted = Some((instance.version, acceptance));
         if register.version < instance.version {
             (register.version, register.promised) = (instance.version, Ballot::ZERO);
         }
-        if raise {
+        if !planted!(self.config, AcceptDoesNotRaisePromise) {
             register.promised = ballot;
         }
-        (Verdict::Yes { changed: true }, register)
+        register.oldest = Oldest(effects.persist(Record::Accepted {
+            instance: instance.clone(),
+            ballot,
+            value,
+        }));
+        Verdict::Yes { changed: true }
     }
+}
 
+impl Slots {
     /// Replays one record. Takes the maximum, because rewritten records repeat older state.
     pub(crate) fn restore(
         &mut self,
@@ -201,10 +219,15 @@ impl Acceptor {
                 value,
             } => (instance, ballot, Some(value)),
         };
-        if !is_sound(instance.version) || !ballot.is_sound() {
+        let is_valid = match value {
+            Some(_) => is_acceptable(instance.version, ballot),
+            None => is_sound(instance.version) && ballot.is_sound(),
+        };
+        if !is_valid {
             return Err("a version or ballot that no correct node can have written");
         }
-        let register = entry(&mut self.registers, &instance.key);
+        let slot = self.find_or_create(&instance.key);
+        let register = self.register_for_request(slot);
         let Some(value) = value else {
             if (register.version, register.promised) < (instance.version, ballot) {
                 register.promise(instance.version, ballot, lsn);
@@ -233,28 +256,16 @@ impl Acceptor {
     }
 }
 
-/// Returns the register of `key`. Copies the key only when it creates the register.
-fn entry<'a>(registers: &'a mut BTreeMap<Key, Register>, key: &Key) -> &'a mut Register {
-    if !registers.contains_key(key) {
-        registers.insert(kept(key), Register::default());
-    }
-    registers
-        .get_mut(key)
-        .expect("it was there or has just been put there")
-}
-
-impl Register {
-    fn promise(&mut self, version: Version, ballot: Ballot, lsn: Lsn) {
-        (self.version, self.promised) = (version, ballot);
-        if self.accepted.is_none() {
-            self.oldest = Oldest(lsn);
-        }
-    }
-}
-
 /// Whether a correct node can have produced this version: versions start at 1 and never reach 2^62.
 pub(crate) const fn is_sound(version: Version) -> bool {
     version.0 > 0 && version.0 < 1 << 62
+}
+
+/// Whether a correct node can have proposed a value for `version` under `ballot`. Round 0 belongs to
+/// the winner of the previous version (see `sticky.rs`).
+pub(crate) const fn is_acceptable(version: Version, ballot: Ballot) -> bool {
+    let is_round_zero = ballot.round == 0 && ballot.node.0 > 0 && version.0 > 1;
+    is_sound(version) && (ballot.is_sound() || is_round_zero)
 }
 
 impl Paxos {
@@ -266,27 +277,24 @@ impl Paxos {
         ballot: Ballot,
         effects: &mut Effects<Self>,
     ) {
-        if !self.validate_request(from, &instance, ballot)
-            || self.reply_if_decided(from, &instance, effects)
-        {
+        let is_in_range = is_sound(instance.version) && ballot.is_sound();
+        if !self.validate_request(from, ballot, is_in_range) {
             return;
         }
-        let (verdict, register) = self.acceptor.prepare(&instance, ballot);
-        let message = match verdict {
-            Verdict::Yes { changed } => {
-                if changed {
-                    let lsn = effects.persist(Record::Promised {
-                        instance: instance.clone(),
-                        ballot,
-                    });
-                    register.promise(instance.version, ballot, lsn);
-                }
-                Message::Promise {
-                    accepted: register.accepted_of(instance.version).cloned(),
-                    instance,
-                    ballot,
-                }
-            }
+        let slot = self.slots.find_or_create(&instance.key);
+        self.revoke_round_zero(slot);
+        if self.reply_if_decided(from, slot, &instance, effects) {
+            return;
+        }
+        let message = match self.try_promise(slot, &instance, ballot, effects) {
+            Verdict::Yes { .. } => Message::Promise {
+                accepted: self.slots[slot]
+                    .register
+                    .accepted_of(instance.version)
+                    .cloned(),
+                instance,
+                ballot,
+            },
             rejection => match self.rejection(rejection, instance, ballot) {
                 Some(message) => message,
                 None => return,
@@ -305,24 +313,15 @@ impl Paxos {
         value: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        if !self.validate_request(from, &instance, ballot)
-            || self.reply_if_decided(from, &instance, effects)
-        {
+        if !self.validate_request(from, ballot, is_acceptable(instance.version, ballot)) {
             return;
         }
-        let raise = !planted!(self.config, AcceptDoesNotRaisePromise);
-        let (verdict, register) = self.acceptor.accept(&instance, ballot, &value, raise);
-        let message = match verdict {
-            Verdict::Yes { changed } => {
-                if changed {
-                    register.oldest = Oldest(effects.persist(Record::Accepted {
-                        instance: instance.clone(),
-                        ballot,
-                        value,
-                    }));
-                }
-                Message::Accepted { instance, ballot }
-            }
+        let slot = self.slots.find_or_create(&instance.key);
+        if self.reply_if_decided(from, slot, &instance, effects) {
+            return;
+        }
+        let message = match self.try_accept(slot, &instance, ballot, value, effects) {
+            Verdict::Yes { .. } => Message::Accepted { instance, ballot },
             rejection => match self.rejection(rejection, instance, ballot) {
                 Some(message) => message,
                 None => return,
@@ -336,24 +335,22 @@ impl Paxos {
     /// durable.
     pub(crate) fn prepare_local(
         &mut self,
+        slot: SlotId,
         instance: &Instance,
         ballot: Ballot,
         effects: &mut Effects<Self>,
     ) -> Verdict {
-        let (verdict, register) = self.acceptor.prepare(instance, ballot);
+        let verdict = self.try_promise(slot, instance, ballot, effects);
         if verdict == (Verdict::Yes { changed: true }) {
-            let lsn = effects.persist(Record::Promised {
-                instance: instance.clone(),
-                ballot,
-            });
-            register.promise(instance.version, ballot, lsn);
-            let accepted = register.accepted_of(instance.version).cloned();
-            let fact = LocalResponse::Promise {
-                instance: instance.clone(),
+            let version = instance.version;
+            let accepted = self.slots[slot].register.accepted_of(version).cloned();
+            let response = LocalResponse::Promise {
+                slot,
+                version,
                 ballot,
                 accepted,
             };
-            self.unsynced.push(lsn, fact);
+            self.unsynced.push(effects.last(), response);
         }
         verdict
     }
@@ -361,35 +358,30 @@ impl Paxos {
     /// Like [`prepare_local`](Self::prepare_local), for phase 2.
     pub(crate) fn accept_local(
         &mut self,
+        slot: SlotId,
         instance: &Instance,
         ballot: Ballot,
         value: &Bytes,
         effects: &mut Effects<Self>,
     ) -> Verdict {
-        let raise = !planted!(self.config, AcceptDoesNotRaisePromise);
-        let (verdict, register) = self.acceptor.accept(instance, ballot, value, raise);
+        let verdict = self.try_accept(slot, instance, ballot, value.clone(), effects);
         if verdict == (Verdict::Yes { changed: true }) {
-            let lsn = effects.persist(Record::Accepted {
-                instance: instance.clone(),
-                ballot,
-                value: value.clone(),
-            });
-            register.oldest = Oldest(lsn);
-            let fact = LocalResponse::Acceptance {
-                instance: instance.clone(),
+            let response = LocalResponse::Acceptance {
+                slot,
+                version: instance.version,
                 ballot,
             };
-            self.unsynced.push(lsn, fact);
+            self.unsynced.push(effects.last(), response);
         }
         verdict
     }
 
     /// Whether a correct peer can have sent this `Prepare` or `Accept`: the ballot must belong to
     /// the sender, and round and version must be in the range where arithmetic cannot overflow.
-    fn validate_request(&mut self, from: NodeId, instance: &Instance, ballot: Ballot) -> bool {
+    fn validate_request(&mut self, from: NodeId, ballot: Ballot, is_in_range: bool) -> bool {
         if ballot.node != from {
             self.counters.refused.foreign_ballots += 1;
-        } else if !ballot.is_sound() || !is_sound(instance.version) {
+        } else if !is_in_range {
             self.counters.refused.unsound_numbers += 1;
         } else {
             return true;
@@ -433,31 +425,25 @@ fn send_response(to: NodeId, message: Message, skip_sync: bool, effects: &mut Ef
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::learner::{Learned, insert};
+    use crate::{Config, Options};
+    use consensus_core::{Boot, Members, Protocol as _};
 
     #[test]
     fn registers_do_not_pin_their_source_buffers() {
+        let members = Members::new([1, 2].map(NodeId)).expect("two members");
+        let config = Config::new(NodeId(1), members, Options::default()).expect("the defaults");
+        let mut node = Paxos::recover(config, Boot(1), []).expect("an empty log");
+        let mut effects = Effects::new(Lsn::ZERO);
         let arrived = Bytes::from(alloc::vec![7; 1 << 10]);
-        let (mut acceptor, mut learner) = (Acceptor::default(), BTreeMap::new());
-        let instance = Instance {
-            key: arrived.slice(..8),
+        let instance = |key_bytes| Instance {
+            key: arrived.slice(..key_bytes),
             version: Version(1),
         };
-        let ballot = Ballot::ZERO;
-        acceptor.accept(&instance, ballot, &arrived.slice(8..100), true);
-        let value = kept(&arrived.slice(8..100));
-        let acceptance = Acceptance { ballot, value };
-        let version = instance.version;
-        insert(
-            &mut learner,
-            &instance.key,
-            Learned {
-                version,
-                acceptance,
-            },
-        );
-        drop(instance);
+        let (ballot, value) = (Ballot::first(NodeId(2), Boot(1)), arrived.slice(8..100));
+        node.on_accept(NodeId(2), instance(7), ballot, value.clone(), &mut effects);
+        node.on_chosen(instance(8), ballot, Some(value), &mut effects);
+        drop(effects);
         assert!(arrived.is_unique());
-        assert_eq!((acceptor.count(), learner.len()), (1, 1));
+        assert_eq!((node.status().keys, node.status().learned), (1, 1));
     }
 }

@@ -48,11 +48,13 @@ impl Algorithm for Paxos {
             options.phase1 = usize::try_from(rng(count - phase2 + 1..=count)).ok();
         }
         options.thrifty = rng(0..=3) == 0;
-        options.backoff = match rng(0..=2) {
+        options.backoff = match rng(0..=5) {
             0 => Backoff::Uniform {
                 low: Duration::ZERO,
                 high: Duration::from_millis(rng(5..=60)),
             },
+            1 | 2 => Backoff::TURNS,
+            3 | 4 => Backoff::STICKY,
             _ => Backoff::Exponential {
                 base: Duration::from_micros(rng(100..=4_000)),
                 cap: Duration::from_millis(rng(20..=200)),
@@ -86,9 +88,11 @@ impl Algorithm for Paxos {
     /// defaults suit a round trip of up to a fifth of [`Options::resend`].
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
-        let waits = |options: &Options| (options.resend, options.repair, options.backoff);
+        let has_default_waits = (options.resend, options.repair)
+            == (defaults.resend, defaults.repair)
+            && [Backoff::TURNS, Backoff::STICKY, Backoff::EXPONENTIAL].contains(&options.backoff);
         let resend = options.resend;
-        Some(match waits(options) == waits(&defaults) {
+        Some(match has_default_waits {
             true => Timeouts::fixed("resend", resend, resend / 5).stretched_when(true),
             false => Timeouts::fixed("resend", resend, resend),
         })

@@ -1,10 +1,12 @@
 //! Backoff: how long a preempted proposer waits before it tries the next ballot. Without it,
 //! dueling proposers can preempt each other forever [Lamport01 §2.4].
 
-use core::{ops::RangeInclusive, time::Duration};
+use core::{fmt, ops::RangeInclusive, time::Duration};
 
 /// A backoff policy. It yields a range, from which the driver picks a random delay.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+///
+/// Besides the variants there are [`TURNS`](Self::TURNS), the default, and [`STICKY`](Self::STICKY).
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Backoff {
     /// Retry immediately. Proposers with equal timing may livelock; this policy demonstrates that.
     None,
@@ -25,7 +27,83 @@ pub enum Backoff {
     },
 }
 
+const DEFAULT_BASE: Duration = Duration::from_millis(1);
+const DEFAULT_CAP: Duration = Duration::from_millis(128);
+
+// Neither this enum nor `Options` can grow without breaking released code, so two bases of billions
+// of years stand for the newer policies. Only this file knows that.
+const TURNS_BASE: Duration = Duration::from_secs(u64::MAX - 1);
+const STICKY_BASE: Duration = Duration::from_secs(u64::MAX - 2);
+
+impl fmt::Debug for Backoff {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::None => f.write_str("None"),
+            Self::Uniform { low, high } => write!(f, "Uniform {{ low: {low:?}, high: {high:?} }}"),
+            Self::Exponential { base, cap } => match *base {
+                TURNS_BASE => write!(f, "Turns {{ cap: {cap:?} }}"),
+                STICKY_BASE => write!(f, "Sticky {{ cap: {cap:?} }}"),
+                _ => write!(f, "Exponential {{ base: {base:?}, cap: {cap:?} }}"),
+            },
+        }
+    }
+}
+
 impl Backoff {
+    /// Proposers take turns: the node that has waited longest gets the highest ballot, and the others
+    /// wait until it has finished or [`Options::resend`](crate::Options::resend) has passed. If that
+    /// node is unreachable, they back off exponentially.
+    ///
+    /// In a `match`, this is an [`Exponential`](Self::Exponential) with a reserved `base`.
+    pub const TURNS: Self = Self::Exponential {
+        base: TURNS_BASE,
+        cap: DEFAULT_CAP,
+    };
+
+    /// Like [`TURNS`](Self::TURNS), and a node keeps its turn until another node asks for it: writing
+    /// a key again takes one round trip instead of two. This is the option `sticky=on`.
+    ///
+    /// It takes effect once every member has it. From then on, release 0.1.2 cannot open the logs.
+    pub const STICKY: Self = Self::Exponential {
+        base: STICKY_BASE,
+        cap: DEFAULT_CAP,
+    };
+
+    /// The option `backoff=exponential`.
+    pub(crate) const EXPONENTIAL: Self = Self::Exponential {
+        base: DEFAULT_BASE,
+        cap: DEFAULT_CAP,
+    };
+
+    pub(crate) const fn takes_turns(self) -> bool {
+        matches!(
+            self,
+            Self::Exponential {
+                base: TURNS_BASE | STICKY_BASE,
+                ..
+            }
+        )
+    }
+
+    pub(crate) const fn is_sticky(self) -> bool {
+        matches!(
+            self,
+            Self::Exponential {
+                base: STICKY_BASE,
+                ..
+            }
+        )
+    }
+
+    /// Has no effect on a policy without turns.
+    pub(crate) const fn set_sticky(&mut self, is_sticky: bool) {
+        if self.takes_turns()
+            && let Self::Exponential { base, .. } = self
+        {
+            *base = if is_sticky { STICKY_BASE } else { TURNS_BASE };
+        }
+    }
+
     /// The range of the delay after `lost` consecutive preemptions, starting at 1.
     ///
     /// ```
@@ -43,6 +121,11 @@ impl Backoff {
             Self::None => Duration::ZERO..=Duration::ZERO,
             Self::Uniform { low, high } => low..=high.max(low),
             Self::Exponential { base, cap } => {
+                let base = if self.takes_turns() {
+                    DEFAULT_BASE
+                } else {
+                    base
+                };
                 let factor = 1u32.checked_shl(lost).unwrap_or(u32::MAX);
                 Duration::ZERO..=base.saturating_mul(factor).min(cap)
             }

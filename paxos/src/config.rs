@@ -23,7 +23,7 @@ pub struct Options {
     /// is late or a peer is unreachable. This saves messages in normal operation but adds a delay
     /// of [`resend`](Self::resend) after a failure, so it is off by default.
     pub thrifty: bool,
-    /// How long to wait after a ballot is preempted. Default: exponential, from 2 ms up to 128 ms.
+    /// How proposers share a key. Default: [`Backoff::TURNS`].
     pub backoff: Backoff,
     /// How the next ballot is picked. Default: [`Ballots::Outrank`].
     pub ballots: Ballots,
@@ -76,10 +76,7 @@ impl Default for Options {
             phase1: None,
             phase2: None,
             thrifty: false,
-            backoff: Backoff::Exponential {
-                base: Duration::from_millis(1),
-                cap: Duration::from_millis(128),
-            },
+            backoff: Backoff::TURNS,
             ballots: Ballots::Outrank,
             give_up: GiveUp::QuorumLost,
             attempts: None,

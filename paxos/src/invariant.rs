@@ -6,7 +6,7 @@
 //! | `validity` | only proposed values are accepted |
 //! | `one_value_per_ballot` | all acceptances of one ballot carry one value |
 //! | `promise_monotone` | no acceptor persists a promise or acceptance below its promise, even across restarts |
-//! | `accept_needs_promises` | no `Accept` is sent before a phase 1 quorum has durably promised its ballot |
+//! | `accept_needs_promises` | no `Accept` is sent before a phase 1 quorum has durably promised its ballot; in round 0, only by the owner of the lowest ballot that chose the previous version |
 //! | `succession` | no version is started before the previous one is chosen |
 //! | `told_is_chosen` | a value reported to a learner or an application as chosen is chosen |
 //! | `kept` | a restarted acceptor recovers all state that was ever durable |
@@ -210,6 +210,33 @@ impl PaxosInvariants {
         })
     }
 
+    /// Checks that `ballot` has the same owner as the lowest ballot that chose the previous version.
+    fn owns_round_zero(
+        &mut self,
+        node: NodeId,
+        instance: &Instance,
+        ballot: Ballot,
+    ) -> Result<(), Violation> {
+        let previous = Instance {
+            key: instance.key.clone(),
+            version: instance.version.previous(),
+        };
+        let mut acceptances = self
+            .history(&previous)
+            .into_iter()
+            .flat_map(|h| &h.acceptances);
+        let lowest = acceptances.find(|(_, (_, tally))| self.quorums.is_phase2(*tally));
+        let holds = lowest.is_some_and(|(lowest, _)| {
+            Ballot {
+                round: 0,
+                ..*lowest
+            } == ballot
+        });
+        self.check(Property::AcceptNeedsPromises, holds, || {
+            format!("node {node} used round 0 of {instance}, but this incarnation did not win {previous}")
+        })
+    }
+
     /// Checks that a restarted acceptor's promises and acceptances are at least as high as any that
     /// it ever persisted, including those whose records were released or rewritten.
     fn kept(&mut self, position: usize, state: &Paxos) -> Result<(), Violation> {
@@ -218,7 +245,7 @@ impl PaxosInvariants {
             return Ok(());
         }
         let is_lost = |(key, held): &(&Key, &Register)| {
-            let found = state.acceptor.register(key);
+            let found = state.slots.get(key).map(|slot| &slot.register);
             let promised = found.map(|found| (found.version, found.promised));
             let accepted = found.and_then(|found| found.accepted.as_ref());
             let accepted = accepted.map(|(version, newest)| (*version, newest.ballot));
@@ -287,6 +314,9 @@ impl Invariants<Paxos> for PaxosInvariants {
             Message::Prepare { instance, .. } => self.succession(node, instance),
             Message::Accept {
                 instance, ballot, ..
+            } if ballot.round == 0 => self.owns_round_zero(node, instance, *ballot),
+            Message::Accept {
+                instance, ballot, ..
             } => {
                 let promises = self.history(instance).and_then(|h| h.promises.get(ballot));
                 let tally = promises.copied().unwrap_or_default();
@@ -351,8 +381,9 @@ impl Invariants<Paxos> for PaxosInvariants {
             Some(seen) => seen,
         };
         self.seen[position] = Some(newest);
-        for (_, key) in state.numbers.range(seen + 1..) {
-            let Some(proposal) = state.proposals.get(key) else {
+        for slot in (seen + 1..=newest).filter_map(|number| state.proposals.get(&number)) {
+            let key = &state.slots[*slot].key;
+            let Some(proposal) = state.slots.proposal(*slot) else {
                 continue;
             };
             // A repair proposes a value that it found, which an application must already have

@@ -1,8 +1,7 @@
 //! The learner: the values that this node knows to be chosen, one per key. This state is volatile.
 //! After a restart, a read or a proposal recovers it from the acceptors.
 
-use crate::{Message, Paxos, acceptor::is_sound, message::Acceptance};
-use alloc::collections::BTreeMap;
+use crate::{Message, Paxos, acceptor::is_acceptable, message::Acceptance, slots::SlotId};
 use bytes::Bytes;
 use consensus_core::{
     Ballot, Early, Effects, NodeId,
@@ -30,39 +29,36 @@ pub(crate) enum Source {
 
 impl Paxos {
     pub(crate) fn learned(&self, key: &Key) -> Option<&Learned> {
-        self.learner.get(key)
+        self.slots.get(key)?.learned.as_ref()
     }
 
     /// Records a chosen value, and ends any local proposal for that version or an older one.
     pub(crate) fn learn(
         &mut self,
+        slot: SlotId,
         instance: &Instance,
         acceptance: Acceptance,
         source: Source,
         effects: &mut Effects<Self>,
     ) {
-        let known = self.learner.get(&instance.key);
+        let known = self.slots[slot].learned.as_ref();
         if known.is_some_and(|known| known.version >= instance.version) {
             return;
         }
-        let acceptance = self.shared(instance, acceptance);
+        let acceptance = self.shared(slot, instance.version, acceptance);
         let value = acceptance.value.clone();
-        insert(
-            &mut self.learner,
-            &instance.key,
-            Learned {
-                version: instance.version,
+        let version = instance.version;
+        self.slots.set_learned(
+            slot,
+            Some(Learned {
+                version,
                 acceptance,
-            },
+            }),
         );
-        let has_responded = self.settle_proposal(instance, &value, effects);
+        let has_responded = self.settle_proposal(slot, instance, &value, effects);
         // Do not report a version older than the local acceptor's newest acceptance: it may be a
         // duplicate that arrived after `Forget`.
-        let overtaken = self
-            .acceptor
-            .register(&instance.key)
-            .and_then(|register| register.accepted.as_ref())
-            .is_some_and(|(version, _)| *version > instance.version);
+        let overtaken = self.slots[slot].register.accepted_version() > version;
         if !has_responded && !overtaken && source != Source::Found {
             let event = Event::Chosen {
                 token: None,
@@ -76,11 +72,10 @@ impl Paxos {
 
     /// Shares the local acceptor's copy of the value if it is equal, and copies the value
     /// otherwise.
-    fn shared(&self, instance: &Instance, acceptance: Acceptance) -> Acceptance {
-        let held = self
-            .acceptor
-            .register(&instance.key)
-            .and_then(|register| register.accepted_of(instance.version))
+    fn shared(&self, slot: SlotId, version: Version, acceptance: Acceptance) -> Acceptance {
+        let held = self.slots[slot]
+            .register
+            .accepted_of(version)
             .filter(|held| held.value == acceptance.value);
         let copied = || Acceptance {
             value: kept(&acceptance.value),
@@ -96,13 +91,13 @@ impl Paxos {
         value: Option<Bytes>,
         effects: &mut Effects<Self>,
     ) {
-        if !is_sound(instance.version) || !ballot.is_sound() {
+        if !is_acceptable(instance.version, ballot) {
             self.counters.refused.unsound_numbers += 1;
             return;
         }
+        let slot = self.slots.find_or_create(&instance.key);
         let held = || {
-            let register = self.acceptor.register(&instance.key)?;
-            let held = register.accepted_of(instance.version)?;
+            let held = self.slots[slot].register.accepted_of(instance.version)?;
             (held.ballot == ballot).then(|| held.value.clone())
         };
         // If the message omits the value, only an acceptance of that exact ballot identifies it.
@@ -110,6 +105,7 @@ impl Paxos {
             return;
         };
         self.learn(
+            slot,
             &instance,
             Acceptance { ballot, value },
             Source::Told,
@@ -122,10 +118,11 @@ impl Paxos {
     pub(crate) fn reply_if_decided(
         &self,
         to: NodeId,
+        slot: SlotId,
         instance: &Instance,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let Some(learned) = self.learner.get(&instance.key) else {
+        let Some(learned) = self.slots[slot].learned.as_ref() else {
             return false;
         };
         if learned.version < instance.version {
@@ -147,31 +144,39 @@ impl Paxos {
         true
     }
 
+    /// Handles a rejection that arrives after its ballot was chosen. `Chosen` may have omitted the
+    /// value, on the assumption that the sender would accept it.
+    pub(crate) fn resend_chosen_value(
+        &self,
+        to: NodeId,
+        slot: SlotId,
+        instance: &Instance,
+        ballot: Ballot,
+        effects: &mut Effects<Self>,
+    ) {
+        if let Some(learned) = &self.slots[slot].learned
+            && (learned.version, learned.acceptance.ballot) == (instance.version, ballot)
+            && is_uncontended(ballot)
+        {
+            self.reply_if_decided(to, slot, instance, effects);
+        }
+    }
+
     /// Handles `Forget`: the application no longer needs `instance`. Drops the learned value if the
     /// local acceptor has accepted a newer version. Otherwise the value stays (one per key) until a
     /// newer chosen value replaces it.
     pub(crate) fn on_forget(&mut self, instance: &Instance) {
-        let accepted = self
-            .acceptor
-            .register(&instance.key)
-            .and_then(|register| register.accepted.as_ref())
-            .map_or(Version::ZERO, |(version, _)| *version);
-        if accepted > instance.version
-            && self
-                .learner
-                .get(&instance.key)
-                .is_some_and(|learned| learned.version <= instance.version)
+        if let Some(slot) = self.slots.find(&instance.key)
+            && self.slots[slot].register.accepted_version() > instance.version
+            && let Some(learned) = &self.slots[slot].learned
+            && learned.version <= instance.version
         {
-            self.learner.remove(&instance.key);
+            self.slots.set_learned(slot, None);
         }
     }
 }
 
-pub(crate) fn insert(learner: &mut BTreeMap<Key, Learned>, key: &Key, learned: Learned) {
-    match learner.get_mut(key) {
-        Some(old) => *old = learned,
-        None => {
-            learner.insert(kept(key), learned);
-        }
-    }
+/// Whether the proposer of `ballot` had met no competitor when it picked the ballot.
+pub(crate) const fn is_uncontended(ballot: Ballot) -> bool {
+    ballot.round <= 1
 }

@@ -64,7 +64,8 @@
 //!
 //! Without failures, a decision costs 4(N−1) messages at its proposer (4(Q−1) if it is thrifty),
 //! N−1 more to inform the learners, and two sequential disk writes. An uncontended read costs
-//! 2(N−1) messages and no write.
+//! 2(N−1) messages and no write. With [`Backoff::STICKY`], a node that writes a key again skips
+//! phase 1: 3(N−1) messages in all, and one disk write.
 //!
 //! # Persistence rules
 //!
@@ -84,7 +85,7 @@
 //!   hold under message loss, duplication and delay and under crashes of all nodes, provided that
 //!   disks keep synced data.
 //! - Progress requires that a phase 1 quorum and a phase 2 quorum are up and connected, and that
-//!   proposers back off ([`Backoff`]). Without backoff, two proposers can preempt each other
+//!   proposers take turns or back off ([`Backoff`]). Otherwise two proposers can preempt each other
 //!   forever.
 //! - Not Byzantine fault tolerant: a member that lies can break agreement or exhaust the ballots of
 //!   an instance. It cannot cause a panic or an arithmetic overflow on this node. Invalid messages
@@ -118,9 +119,9 @@
 //!
 //! # Reading order
 //!
-//! `config` · `message` · `record` · `node` (dispatch of inputs) · `proposer` · `outcome` ·
-//! `backoff` · `acceptor` · `reclaim` · `learner` · `reader` · `status` · `invariant` ·
-//! `algorithm`.
+//! `config` · `message` · `record` · `node` (dispatch of inputs) · `slots` · `proposer` ·
+//! `outcome` · `backoff` · `turns` · `acceptor` · `reclaim` · `learner` · `reader` · `sticky` ·
+//! `status` · `invariant` · `algorithm`.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -148,7 +149,10 @@ mod reader;
 mod reclaim;
 mod record;
 mod recovery;
+mod slots;
 mod status;
+mod sticky;
+mod turns;
 
 pub use backoff::Backoff;
 #[cfg(feature = "faults")]
@@ -159,6 +163,8 @@ pub use message::{Acceptance, Message, ReadId};
 pub use node::{Paxos, Timer};
 pub use record::Record;
 pub use status::{Refused, Status};
+#[cfg(feature = "faults")]
+pub use sticky::StickyBug;
 
 /// The former name of [`PlantedBug`].
 #[cfg(feature = "faults")]

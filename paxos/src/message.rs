@@ -79,7 +79,7 @@ pub enum Message {
         /// The acceptance of the highest ballot below `ballot`, if there is one.
         accepted: Option<Acceptance>,
     },
-    /// Phase 2a, from a proposer that has promises from a phase 1 quorum.
+    /// Phase 2a, from a proposer that has promises from a phase 1 quorum, or owns round 0.
     Accept {
         /// The instance to decide.
         instance: Instance,
@@ -112,7 +112,7 @@ pub enum Message {
         instance: Instance,
         /// A ballot with the chosen value: the one that the quorum accepted, or a higher one.
         ballot: Ballot,
-        /// The value. Omitted if the receiver has accepted this exact ballot.
+        /// The value. Omitted if the receiver was sent the `Accept` of this exact ballot.
         value: Option<Bytes>,
     },
     /// From a node that participates in a newer version of the key. The proposer of that version

@@ -12,16 +12,22 @@ const UNIFORM_BACKOFF_MAX: Duration = Duration::from_millis(16);
 
 pub(crate) fn all() -> Vec<Named> {
     vec![
-        Named::choice("backoff", "exponential|uniform|none", |options, value| {
-            options.backoff = match value {
-                "none" => Backoff::None,
-                "uniform" => Backoff::Uniform {
-                    low: Duration::ZERO,
-                    high: UNIFORM_BACKOFF_MAX,
-                },
-                _ => Options::default().backoff,
-            };
-        }),
+        Named::choice(
+            "backoff",
+            "turns|exponential|uniform|none",
+            |options, value| {
+                options.backoff = match value {
+                    "none" => Backoff::None,
+                    "uniform" => Backoff::Uniform {
+                        low: Duration::ZERO,
+                        high: UNIFORM_BACKOFF_MAX,
+                    },
+                    "exponential" => Backoff::EXPONENTIAL,
+                    _ => Backoff::TURNS,
+                };
+            },
+        ),
+        // Turns have no base, so this selects exponential back-off, as it always has.
         Named::time("backoff_base", |options, value| {
             if let Backoff::Exponential { base, .. } = &mut options.backoff {
                 *base = value;
@@ -37,6 +43,10 @@ pub(crate) fn all() -> Vec<Named> {
             Backoff::None => {}
         })
         .requiring("a back-off", |options| options.backoff != Backoff::None),
+        Named::choice("sticky", "off|on", |options, value| {
+            options.backoff.set_sticky(value == "on");
+        })
+        .requiring("backoff=turns", |options| options.backoff.takes_turns()),
         Named::choice("ballots", "outrank|increment", |options, value| {
             options.ballots = match value {
                 "increment" => Ballots::Increment,

@@ -2,20 +2,20 @@
 
 use crate::{
     Config, Message, Record,
-    acceptor::Acceptor,
-    learner::Learned,
     proposer::{LocalResponse, Proposal},
     reader::{Read, Report},
+    reclaim::Cursor,
+    slots::{SlotId, Slots},
     status::{Counters, Status},
+    sticky::{Negotiation, PROBE_NUMBER},
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{
-    Ballot, Boot, Effects, Input, Lsn, NodeId, Protocol, RecoverError, Tally, Time, Token,
+    Ballot, Boot, Effects, Input, Lsn, Members, NodeId, Protocol, RecoverError, Tally, Time, Token,
     Unsynced,
     contract::register::{Event, Key, Request},
+    hashed::HashedMap,
+    sorted::SortedSet,
 };
 use core::time::Duration;
 
@@ -30,33 +30,37 @@ pub struct Paxos {
     /// Template for the ballots of this incarnation: node and boot are set, and the round is zero.
     pub(crate) own: Ballot,
 
-    // Durable, except for changes whose records are not yet synced.
-    pub(crate) acceptor: Acceptor,
+    // The registers are durable, except for changes whose records are not yet synced.
+    pub(crate) slots: Slots,
 
     // Volatile.
-    pub(crate) learner: BTreeMap<Key, Learned>,
-    pub(crate) proposals: BTreeMap<Key, Proposal>,
-    pub(crate) reads: BTreeMap<u64, Read>,
+    pub(crate) cursor: Option<Cursor>,
+    pub(crate) reads: HashedMap<u64, Read>,
     /// The numbers of the pending reads of each key.
-    pub(crate) readers: BTreeMap<Key, Vec<u64>>,
-    /// Maps the number of each pending proposal, which its timers carry, to its key.
-    pub(crate) numbers: BTreeMap<u64, Key>,
+    pub(crate) readers: HashedMap<Key, Vec<u64>>,
+    /// Maps the number of each pending proposal, which its timers carry, to its slot.
+    pub(crate) proposals: HashedMap<u64, SlotId>,
     /// The proposal or read that each pending request waits for.
-    pub(crate) tokens: BTreeMap<Token, Work>,
+    pub(crate) tokens: HashedMap<Token, Work>,
     /// Responses of the local acceptor. Each counts only once its record is durable.
     pub(crate) unsynced: Unsynced<LocalResponse>,
     /// Peers that have sent nothing since their connection was lost or, in thrifty mode, since they
     /// failed to respond to a request. A thrifty proposer prefers the other peers.
-    pub(crate) silent: BTreeSet<NodeId>,
+    pub(crate) silent: SortedSet<NodeId>,
     /// The last proposal or read number allocated in this incarnation.
     pub(crate) last_number: u64,
+    pub(crate) negotiation: Negotiation,
+    /// The numbers of the proposals that start in round 0 at the end of this batch.
+    pub(crate) round_zero_claims: VecDeque<u64>,
+    #[cfg(feature = "faults")]
+    pub(crate) sticky_bug: Option<crate::StickyBug>,
     pub(crate) counters: Counters,
 }
 
 /// The operation that serves a request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Work {
-    Proposal(Key),
+    Proposal(SlotId),
     Read(u64),
 }
 
@@ -86,11 +90,11 @@ impl Protocol for Paxos {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let raise = !planted!(config, AcceptDoesNotRaisePromise);
-        let mut acceptor = Acceptor::default();
+        let mut slots = Slots::default();
         let mut last = Lsn::ZERO;
         for (lsn, record) in records {
             RecoverError::check_boot(boot, lsn, record.boot_of(config.node()))?;
-            acceptor
+            slots
                 .restore(lsn, record, raise)
                 .map_err(|reason| RecoverError { lsn, reason })?;
             last = lsn;
@@ -105,16 +109,19 @@ impl Protocol for Paxos {
             config,
             boot,
             own,
-            acceptor,
-            learner: BTreeMap::new(),
-            proposals: BTreeMap::new(),
-            reads: BTreeMap::new(),
-            readers: BTreeMap::new(),
-            numbers: BTreeMap::new(),
-            tokens: BTreeMap::new(),
+            slots,
+            cursor: None,
+            proposals: HashedMap::new(),
+            reads: HashedMap::new(),
+            readers: HashedMap::new(),
+            tokens: HashedMap::new(),
             unsynced: Unsynced::new(last),
-            silent: BTreeSet::new(),
+            silent: SortedSet::new(),
             last_number: 0,
+            negotiation: Negotiation::default(),
+            round_zero_claims: VecDeque::new(),
+            #[cfg(feature = "faults")]
+            sticky_bug: None,
             counters: Counters::default(),
         })
     }
@@ -122,25 +129,25 @@ impl Protocol for Paxos {
     fn handle(&mut self, _now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             // Proposals do not survive a crash, and acceptors only respond to requests.
-            Input::Start => {}
+            Input::Start => self.probe_peers(effects),
             Input::Receive { from, message } => self.receive(from, message, effects),
             Input::Request(request) => self.request(request, effects),
             Input::Timer(Timer::Resend(number)) => self.on_resend(number, effects),
             Input::Timer(Timer::Retry(number)) => self.on_retry(number, effects),
             Input::Timer(Timer::Ask(number)) => self.on_ask(number, effects),
-            Input::Durable(lsn) => {
-                let facts: Vec<LocalResponse> = self.unsynced.settle(lsn).collect();
-                for fact in facts {
-                    self.on_local_response(fact, effects);
-                }
-            }
+            Input::Durable(lsn) => loop {
+                let Some(response) = self.unsynced.settle(lsn).next() else {
+                    break;
+                };
+                self.on_local_response(response, effects);
+            },
             Input::Unreachable(node) => self.on_unreachable(node, effects),
             Input::Reclaim(before) => self.on_reclaim(before, effects),
         }
     }
 
-    fn flush(&mut self, _now: Time, _effects: &mut Effects<Self>) {
-        // Instances are independent: there is nothing to coalesce.
+    fn flush(&mut self, _now: Time, effects: &mut Effects<Self>) {
+        self.start_round_zero(effects);
     }
 
     fn status(&self) -> Status {
@@ -163,26 +170,50 @@ impl Paxos {
                 instance,
                 ballot,
                 accepted,
-            } => self.on_promise(from, instance, ballot, accepted, effects),
+            } => {
+                if let Some(slot) = self.slots.find(&instance.key) {
+                    self.on_promise(from, slot, instance.version, ballot, accepted, effects);
+                }
+            }
             Message::Accept {
                 instance,
                 ballot,
                 value,
             } => self.on_accept(from, instance, ballot, value, effects),
             Message::Accepted { instance, ballot } => {
-                self.on_accepted(from, &instance, ballot, effects);
+                if let Some(slot) = self.slots.find(&instance.key) {
+                    self.on_accepted(from, slot, instance.version, ballot, effects);
+                }
+            }
+            Message::Reject { promised, .. } if !promised.is_sound() => {
+                self.counters.refused.unsound_numbers += 1;
             }
             Message::Reject {
                 instance,
                 ballot,
                 promised,
-            } => self.on_reject(from, &instance, ballot, promised, effects),
+            } => {
+                if let Some(slot) = self.slots.find(&instance.key) {
+                    self.resend_chosen_value(from, slot, &instance, ballot, effects);
+                    self.on_reject(from, slot, instance.version, ballot, promised, effects);
+                }
+            }
             Message::Chosen {
                 instance,
                 ballot,
                 value,
             } => self.on_chosen(instance, ballot, value, effects),
-            Message::Superseded { instance, by } => self.on_superseded(&instance, by, effects),
+            Message::Superseded { instance, by } => {
+                if let Some(slot) = self.slots.find(&instance.key) {
+                    self.on_superseded(slot, instance.version, by, effects);
+                }
+            }
+            Message::Query { read, .. } if read.number == PROBE_NUMBER && self.is_sticky() => {
+                self.on_probe(from, read, effects);
+            }
+            Message::Report { read, .. } if read.number == PROBE_NUMBER => {
+                self.on_probe_response(from, read);
+            }
             Message::Query { key, read } => self.on_query(from, key, read, effects),
             Message::Report {
                 key: _,
@@ -218,19 +249,27 @@ impl Paxos {
     /// or just enough in thrifty mode. Responsive peers rank before silent ones, then members of
     /// `first` before the rest. Ties start at the next higher ID, which spreads the load of
     /// different proposers evenly.
-    pub(crate) fn select_peers(&self, needed: usize, first: Tally) -> Vec<NodeId> {
+    pub(crate) fn select_peers(&self, needed: usize, first: Tally) -> impl Iterator<Item = NodeId> {
         let (me, members) = (self.config.node(), self.config.quorums().members());
-        let mut nodes: Vec<NodeId> = members.others(me).collect();
         let is_thrifty = self.config.options().thrifty;
-        let rank = |node: &NodeId| {
+        let mut peers = [me; Members::MAX];
+        for (peer, node) in peers.iter_mut().zip(members.others(me)) {
+            *peer = node;
+        }
+        peers[..members.count() - 1].sort_unstable_by_key(|node| {
             let silent = is_thrifty && self.silent.contains(node);
             (silent, !first.has(members, *node), *node < me, *node)
-        };
-        nodes.sort_unstable_by_key(rank);
-        if is_thrifty {
-            nodes.truncate(needed - 1);
-        }
-        nodes
+        });
+        let count = if is_thrifty { needed } else { members.count() };
+        peers.into_iter().take(count - 1)
+    }
+
+    /// The slots of the proposals that satisfy `predicate`, oldest first.
+    pub(crate) fn proposals_where(&self, predicate: impl Fn(&Proposal) -> bool) -> Vec<SlotId> {
+        let slots = self.proposals.values().copied();
+        slots
+            .filter(|slot| self.slots.proposal(*slot).is_some_and(&predicate))
+            .collect()
     }
 
     /// In thrifty mode, marks the peers that are in `asked` but not in `responded` as silent. Called

@@ -4,13 +4,14 @@
 use crate::{
     GiveUp, Message, Paxos, Timer,
     node::{LARGE_VALUE, Work},
-    proposer::{MY_BALLOT, Phase, Proposal, current},
+    proposer::{MY_BALLOT, Phase, Proposal},
+    slots::SlotId,
 };
-use alloc::vec::Vec;
+use alloc::boxed::Box;
 use bytes::Bytes;
 use consensus_core::{
     Ballot, Early, Effects, NodeId, Tally, Token,
-    contract::register::{Event, Instance, Key, Reason, Version},
+    contract::register::{Event, Instance, Reason, Version},
 };
 
 impl Paxos {
@@ -20,18 +21,15 @@ impl Paxos {
     pub(crate) fn on_reject(
         &mut self,
         from: NodeId,
-        instance: &Instance,
+        slot: SlotId,
+        version: Version,
         ballot: Ballot,
         promised: Ballot,
         effects: &mut Effects<Self>,
     ) {
-        if !promised.is_sound() {
-            self.counters.refused.unsound_numbers += 1;
-            return;
-        }
         let quorums = self.config.quorums();
         let give_up = self.config.options().give_up;
-        let Some(proposal) = current(&mut self.proposals, instance, ballot) else {
+        let Some(proposal) = self.slots[slot].current(version, ballot) else {
             return; // The rejection is for an older ballot.
         };
         proposal.seen = proposal.seen.max(promised);
@@ -43,47 +41,44 @@ impl Paxos {
         };
         let left = quorums.members().count() - proposal.rejected.count();
         if give_up == GiveUp::FirstReject || left < needed {
-            self.lose(&instance.key, effects);
+            self.lose(slot, effects);
         }
     }
 
     /// Abandons the current ballot and schedules the next one according to the backoff policy.
-    fn lose(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.proposals.get_mut(key) else {
+    fn lose(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.slots.proposal_mut(slot) else {
             return;
         };
         self.counters.preempted += 1;
         proposal.phase = Phase::Waiting;
         proposal.lost = proposal.lost.saturating_add(1);
-        let (number, wait) = (
-            proposal.number,
-            self.config.options().backoff.wait(proposal.lost),
-        );
-        if self.has_given_up(key) {
-            self.undecided(key, effects);
+        let (number, rival, lost) = (proposal.number, proposal.seen, proposal.lost);
+        if self.has_given_up(slot) {
+            self.undecided(slot, effects);
             return;
         }
         effects.cancel_timer(Timer::Resend(number));
-        effects.set_timer(Timer::Retry(number), wait);
+        effects.set_timer(Timer::Retry(number), self.retry_delay(rival, lost));
     }
 
-    fn has_given_up(&self, key: &Key) -> bool {
+    fn has_given_up(&self, slot: SlotId) -> bool {
         let limit = self.config.options().attempts;
-        let made = self.proposals.get(key).map_or(0, |p| p.attempts);
+        let made = self.slots.proposal(slot).map_or(0, |p| p.attempts);
         limit.is_some_and(|limit| made >= limit)
     }
 
     /// Starts the next ballot once the backoff has elapsed.
     pub(crate) fn on_retry(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(key) = self.numbers.get(&number).cloned() else {
+        let Some(&slot) = self.proposals.get(&number) else {
             return;
         };
         if self
-            .proposals
-            .get(&key)
+            .slots
+            .proposal(slot)
             .is_some_and(|proposal| proposal.phase == Phase::Waiting)
         {
-            self.prepare(key, effects);
+            self.prepare(slot, effects);
         }
     }
 
@@ -91,29 +86,34 @@ impl Paxos {
     /// any acceptor has rejected the ballot, abandons it instead, because the remaining acceptors
     /// may be down.
     pub(crate) fn on_resend(&mut self, number: u64, effects: &mut Effects<Self>) {
-        let Some(key) = self.numbers.get(&number).cloned() else {
+        let Some(&slot) = self.proposals.get(&number) else {
             return;
         };
-        if self.has_given_up(&key) {
-            self.undecided(&key, effects);
+        if self.has_given_up(slot) {
+            self.undecided(slot, effects);
             return;
         }
-        let Some(proposal) = self.proposals.get_mut(&key) else {
+        let all_are_sticky = self.all_members_are_sticky();
+        let Some(proposal) = self.slots.proposal_mut(slot) else {
             return;
         };
         if proposal.phase == Phase::Waiting {
             return; // The timer fired while it was being cancelled.
         }
         if proposal.rejected != Tally::EMPTY {
-            self.lose(&key, effects);
+            self.lose(slot, effects);
             return;
+        }
+        if proposal.ballot.round == 0 && !all_are_sticky {
+            // A peer has withdrawn its consent, and may be dropping the request.
+            return self.prepare(slot, effects);
         }
         proposal.attempts = proposal.attempts.saturating_add(1);
         proposal.repeats.0 = proposal.repeats.0.saturating_add(1);
         let (asked, responded) = (proposal.asked, proposal.responded());
         self.suspect(asked, responded);
-        self.resend_to(&key, |_| true, effects);
-        self.arm_resend_timer(&key, effects);
+        self.resend_to(slot, |_| true, effects);
+        self.arm_resend_timer(slot, effects);
     }
 
     /// Starts a new ballot for each proposal of a large value that cannot reach a phase 2 quorum
@@ -123,7 +123,7 @@ impl Paxos {
         let quorums = self.config.quorums();
         let members = quorums.members();
         let is_stuck = |proposal: &Proposal| {
-            let Phase::Accepting { value } = &proposal.phase else {
+            let Phase::Accepting { value, .. } = &proposal.phase else {
                 return false;
             };
             let has = |node| proposal.accepted.has(members, node);
@@ -132,14 +132,8 @@ impl Paxos {
                 .filter(|node| has(*node) || !self.silent.contains(node));
             value.len() > LARGE_VALUE && left.count() < quorums.phase2_size()
         };
-        let stuck: Vec<Key> = self
-            .proposals
-            .iter()
-            .filter(|(_, proposal)| is_stuck(proposal))
-            .map(|(key, _)| key.clone())
-            .collect();
-        for key in stuck {
-            self.prepare(key, effects);
+        for slot in self.proposals_where(is_stuck) {
+            self.prepare(slot, effects);
         }
     }
 
@@ -147,40 +141,42 @@ impl Paxos {
     /// contacts the remaining peers.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         self.silent.insert(node);
+        self.negotiation.on_unreachable(node);
+        self.skip_turns_of(node, effects);
         self.restart_stalled(effects);
         if !self.config.options().thrifty {
             return;
         }
         let members = self.config.quorums().members().clone();
-        let affected: Vec<Key> = self
-            .proposals
-            .iter()
-            .filter(|(_, proposal)| proposal.asked.has(&members, node))
-            .map(|(key, _)| key.clone())
-            .collect();
-        for key in affected {
+        for slot in self.proposals_where(|proposal| proposal.asked.has(&members, node)) {
             let asked = self
-                .proposals
-                .get(&key)
+                .slots
+                .proposal(slot)
                 .map_or(Tally::EMPTY, |proposal| proposal.asked);
-            self.resend_to(&key, |other| !asked.has(&members, other), effects);
+            self.resend_to(slot, |other| !asked.has(&members, other), effects);
         }
     }
 
     /// Sends this phase's request to the peers that have not granted it and that satisfy `who`.
-    fn resend_to(&mut self, key: &Key, who: impl Fn(NodeId) -> bool, effects: &mut Effects<Self>) {
+    fn resend_to(
+        &mut self,
+        slot: SlotId,
+        who: impl Fn(NodeId) -> bool,
+        effects: &mut Effects<Self>,
+    ) {
         let members = self.config.quorums().members();
-        let Some(proposal) = self.proposals.get_mut(key) else {
+        let state = &mut self.slots[slot];
+        let Some(proposal) = &mut state.proposal else {
             return;
         };
         let instance = Instance {
-            key: key.clone(),
+            key: state.key.clone(),
             version: proposal.version,
         };
         let ballot = proposal.ballot;
         let (responded, message) = match &proposal.phase {
             Phase::Preparing { promised, .. } => (*promised, Message::Prepare { instance, ballot }),
-            Phase::Accepting { value } => {
+            Phase::Accepting { value, .. } => {
                 let value = value.clone();
                 let message = Message::Accept {
                     instance,
@@ -199,65 +195,67 @@ impl Paxos {
         }
     }
 
-    /// An acceptor participates in a newer version, so `instance` is already decided.
+    /// An acceptor participates in a newer version, so `version` is already decided.
     pub(crate) fn on_superseded(
         &mut self,
-        instance: &Instance,
+        slot: SlotId,
+        version: Version,
         by: Version,
         effects: &mut Effects<Self>,
     ) {
-        if by <= instance.version || by.0 >= 1 << 62 {
+        if by <= version || by.0 >= 1 << 62 {
             return; // No correct node sends this.
         }
         if self
-            .proposals
-            .get(&instance.key)
-            .is_some_and(|proposal| proposal.version == instance.version)
+            .slots
+            .proposal(slot)
+            .is_some_and(|proposal| proposal.version == version)
         {
-            self.supersede(&instance.key, by, effects);
+            self.supersede(slot, by, effects);
         }
     }
 
-    /// Ends the proposal of `key` without knowing its outcome.
-    pub(crate) fn supersede(&mut self, key: &Key, by: Version, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.end(key, effects) else {
+    /// Ends the proposal of `slot` without knowing its outcome.
+    pub(crate) fn supersede(&mut self, slot: SlotId, by: Version, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.end(slot, effects) else {
             return;
         };
         for (token, same) in &proposal.waiting {
             effects.emit(Event::Superseded {
                 token: *token,
-                instance: Instance {
-                    key: key.clone(),
-                    version: proposal.version,
-                },
+                instance: self.slots[slot].instance(proposal.version),
                 by,
                 offered: proposal.offered && *same,
             });
         }
-        self.restart_reads(key, by, effects);
+        self.restart_reads(&self.slots[slot].key.clone(), by, effects);
     }
 
     /// Completes the local proposal for `instance`, or for an older version of the key, now that
     /// `value` is chosen. Returns whether any request was completed with this value.
     pub(crate) fn settle_proposal(
         &mut self,
+        slot: SlotId,
         instance: &Instance,
         value: &Bytes,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let Some(running) = self.proposals.get(&instance.key) else {
+        let Some(running) = self.slots.proposal(slot) else {
             return false;
         };
         if running.version > instance.version {
             return false;
         }
         if running.version < instance.version {
-            self.supersede(&instance.key, instance.version, effects);
+            self.supersede(slot, instance.version, effects);
             return false;
         }
-        let Some(proposal) = self.end(&instance.key, effects) else {
+        let Some(proposal) = self.end(slot, effects) else {
             return false;
         };
+        if !proposal.repair && proposal.value == *value {
+            self.slots[slot].seniority = 0;
+        }
         for (token, _) in &proposal.waiting {
             let event = Event::Chosen {
                 token: Some(*token),
@@ -270,20 +268,20 @@ impl Paxos {
         !proposal.waiting.is_empty()
     }
 
-    fn undecided(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.end(key, effects) else {
+    fn undecided(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.end(slot, effects) else {
             return;
         };
         for (token, _) in &proposal.waiting {
             effects.emit(Event::Undecided { token: *token });
         }
-        self.give_up_reads(key, effects);
+        self.give_up_reads(&self.slots[slot].key.clone(), effects);
     }
 
     /// Ends a proposal that has run out of ballots. A value that was never sent to an acceptor is
     /// certainly not chosen, so its request is rejected instead of left undecided.
-    pub(crate) fn exhausted(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.end(key, effects) else {
+    pub(crate) fn exhausted(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.end(slot, effects) else {
             return;
         };
         for (token, same) in &proposal.waiting {
@@ -295,13 +293,17 @@ impl Paxos {
                 Event::Rejected { token, reason }
             });
         }
-        self.give_up_reads(key, effects);
+        self.give_up_reads(&self.slots[slot].key.clone(), effects);
     }
 
-    /// Removes the proposal for `key`, with its timer and tokens.
-    pub(crate) fn end(&mut self, key: &Key, effects: &mut Effects<Self>) -> Option<Proposal> {
-        let proposal = self.proposals.remove(key)?;
-        self.numbers.remove(&proposal.number);
+    /// Removes the proposal for `slot`, with its timer and tokens.
+    pub(crate) fn end(
+        &mut self,
+        slot: SlotId,
+        effects: &mut Effects<Self>,
+    ) -> Option<Box<Proposal>> {
+        let proposal = self.slots[slot].proposal.take()?;
+        self.proposals.remove(&proposal.number);
         for (token, _) in &proposal.waiting {
             self.tokens.remove(token);
         }
@@ -317,8 +319,8 @@ impl Paxos {
         match self.tokens.remove(&token) {
             None => {}
             Some(Work::Read(number)) => self.cancel_read(number, effects),
-            Some(Work::Proposal(key)) => {
-                let Some(proposal) = self.proposals.get_mut(&key) else {
+            Some(Work::Proposal(slot)) => {
+                let Some(proposal) = self.slots.proposal_mut(slot) else {
                     return;
                 };
                 proposal.waiting.retain(|(waiting, _)| *waiting != token);
@@ -327,8 +329,8 @@ impl Paxos {
                 let (asked, responded) = (proposal.asked, proposal.responded());
                 let idle = proposal.waiting.is_empty();
                 self.suspect(asked, responded);
-                if idle && !self.wants_repair(&key) {
-                    self.end(&key, effects);
+                if idle && !self.wants_repair(&self.slots[slot].key) {
+                    self.end(slot, effects);
                 }
             }
         }

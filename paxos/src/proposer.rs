@@ -9,15 +9,16 @@
 use crate::node::Work;
 use crate::{
     Ballots, Message, Paxos, Timer,
-    acceptor::{Verdict, is_sound},
-    learner::Source,
+    acceptor::{Verdict, is_acceptable, is_sound},
+    learner::{Source, is_uncontended},
     message::Acceptance,
+    slots::{Slot, SlotId},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
     Ballot, Early, Effects, IgnoredInEq, Lsn, NodeId, Tally, Token,
-    contract::register::{Event, Instance, Key, Reason, Version},
+    contract::register::{Event, Instance, Reason, Version},
 };
 
 /// Why requests may be sent early: their ballot or read ID contains this incarnation's boot number,
@@ -28,12 +29,14 @@ pub(crate) const MY_BALLOT: Early = Early::Authority(Lsn::ZERO);
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum LocalResponse {
     Promise {
-        instance: Instance,
+        slot: SlotId,
+        version: Version,
         ballot: Ballot,
         accepted: Option<Acceptance>,
     },
     Acceptance {
-        instance: Instance,
+        slot: SlotId,
+        version: Version,
         ballot: Ballot,
     },
     Report {
@@ -50,9 +53,9 @@ pub(crate) enum Phase {
         promised: Tally,
         highest: Option<Acceptance>,
     },
-    /// Phase 2: the only value that this ballot may propose.
-    Accepting { value: Bytes },
-    /// The ballot was abandoned. The next one starts after the backoff.
+    /// Phase 2: the only value that this ballot may propose, and whether no promise reported one.
+    Accepting { value: Bytes, is_free: bool },
+    /// No ballot is running: the last one was abandoned, or the first has not started.
     Waiting,
 }
 
@@ -101,15 +104,19 @@ impl Proposal {
     }
 }
 
-/// The pending proposal for `instance`, if `ballot` is its current ballot.
-pub(crate) fn current<'a>(
-    proposals: &'a mut BTreeMap<Key, Proposal>,
-    instance: &Instance,
-    ballot: Ballot,
-) -> Option<&'a mut Proposal> {
-    proposals
-        .get_mut(&instance.key)
-        .filter(|proposal| proposal.version == instance.version && proposal.ballot == ballot)
+impl Slot {
+    /// The pending proposal for `version`, if `ballot` is its current ballot.
+    pub(crate) fn current(&mut self, version: Version, ballot: Ballot) -> Option<&mut Proposal> {
+        let proposal = self.proposal.as_deref_mut();
+        proposal.filter(|proposal| proposal.version == version && proposal.ballot == ballot)
+    }
+
+    pub(crate) fn instance(&self, version: Version) -> Instance {
+        Instance {
+            key: self.key.clone(),
+            version,
+        }
+    }
 }
 
 impl Paxos {
@@ -127,28 +134,30 @@ impl Paxos {
             effects.emit(Event::Rejected { token, reason });
             return;
         }
-        if self.respond_if_decided(token, &instance, effects) {
-            return;
-        }
-        if let Some(running) = self.proposals.get(&instance.key)
-            && running.version < instance.version
-        {
-            // The application proposes this version, so it knows that the older one is chosen.
-            self.supersede(&instance.key, instance.version, effects);
-        }
-        if let Some(running) = self.proposals.get_mut(&instance.key) {
-            running.waiting.push((token, running.value == value));
-            self.tokens.insert(token, Work::Proposal(instance.key));
-            return;
+        // A request that is rejected as busy must not leave a slot behind.
+        let known = self.slots.find(&instance.key);
+        if let Some(slot) = known {
+            if self.respond_if_decided(token, slot, &instance, effects) {
+                return;
+            }
+            if let Some(running) = self.slots.proposal_mut(slot) {
+                if running.version == instance.version {
+                    running.waiting.push((token, running.value == value));
+                    self.tokens.insert(token, Work::Proposal(slot));
+                    return;
+                }
+                // The application proposes this version, so it knows that the older one is chosen.
+                self.supersede(slot, instance.version, effects);
+            }
         }
         if self.is_full() {
             let reason = Reason::Busy;
             effects.emit(Event::Rejected { token, reason });
             return;
         }
-        self.tokens
-            .insert(token, Work::Proposal(instance.key.clone()));
-        self.begin(instance, value, Some(token), effects);
+        let slot = known.unwrap_or_else(|| self.slots.find_or_create(&instance.key));
+        self.tokens.insert(token, Work::Proposal(slot));
+        self.begin(slot, instance.version, value, Some(token), effects);
     }
 
     /// Responds immediately and returns true if this node knows the chosen value, or knows that the
@@ -156,10 +165,12 @@ impl Paxos {
     fn respond_if_decided(
         &mut self,
         token: Token,
+        slot: SlotId,
         instance: &Instance,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let learned = self.learned(&instance.key);
+        let state = &self.slots[slot];
+        let learned = state.learned.as_ref();
         if let Some(learned) = learned
             && learned.version == instance.version
         {
@@ -171,10 +182,11 @@ impl Paxos {
             effects.emit_early(event, Early::QuorumHolds);
             return true;
         }
-        let here = self.acceptor.register(&instance.key);
+        let running = state.proposal.as_ref();
         let by = learned
             .map_or(Version::ZERO, |learned| learned.version)
-            .max(here.map_or(Version::ZERO, |register| register.version));
+            .max(state.register.version)
+            .max(running.map_or(Version::ZERO, |running| running.version));
         if by <= instance.version {
             return false;
         }
@@ -188,34 +200,37 @@ impl Paxos {
     }
 
     /// Starts a proposal that completes a value found by a read.
-    pub(crate) fn repair(&mut self, instance: Instance, value: Bytes, effects: &mut Effects<Self>) {
-        if self.proposals.contains_key(&instance.key) {
-            return;
+    pub(crate) fn repair(
+        &mut self,
+        slot: SlotId,
+        version: Version,
+        value: Bytes,
+        effects: &mut Effects<Self>,
+    ) {
+        if self.slots.proposal(slot).is_none() {
+            self.begin(slot, version, value, None, effects);
         }
-        self.begin(instance, value, None, effects);
     }
 
     fn begin(
         &mut self,
-        instance: Instance,
+        slot: SlotId,
+        version: Version,
         value: Bytes,
         token: Option<Token>,
         effects: &mut Effects<Self>,
     ) {
         let number = self.number();
-        self.numbers.insert(number, instance.key.clone());
+        self.proposals.insert(number, slot);
         let proposal = Proposal {
             number,
-            version: instance.version,
+            version,
             value,
             repair: token.is_none(),
             offered: false,
             waiting: token.map(|token| (token, true)).into_iter().collect(),
-            ballot: Ballot {
-                round: 0,
-                ..self.own
-            },
-            seen: self.acceptor.promised(&instance),
+            ballot: self.own,
+            seen: self.slots[slot].register.promised_for(version),
             phase: Phase::Waiting,
             accepted: Tally::EMPTY,
             asked: Tally::EMPTY,
@@ -224,24 +239,29 @@ impl Paxos {
             lost: 0,
             repeats: IgnoredInEq(0),
         };
-        self.proposals.insert(instance.key.clone(), proposal);
-        self.prepare(instance.key, effects);
+        self.slots[slot].proposal = Some(Box::new(proposal));
+        self.probe_peers(effects);
+        if self.claim_round_zero(slot, version) && token.is_some() {
+            self.round_zero_claims.push_back(number);
+        } else {
+            self.take_turn(slot, effects);
+        }
     }
 
     /// Phase 1a under the next ballot.
-    pub(crate) fn prepare(&mut self, key: Key, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.proposals.get_mut(&key) else {
+    pub(crate) fn prepare(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let state = &mut self.slots[slot];
+        let Some(proposal) = &mut state.proposal else {
             return;
         };
-        let instance = Instance {
-            key,
-            version: proposal.version,
-        };
+        let version = proposal.version;
+        // The first ballot must exceed the local promise, and thereby every ballot that an earlier
+        // proposal of this incarnation has used.
         let outrank = proposal.lost == 0 || self.config.options().ballots == Ballots::Outrank;
-        proposal.seen = proposal.seen.max(self.acceptor.promised(&instance));
+        proposal.seen = proposal.seen.max(state.register.promised_for(version));
         let seen = if outrank { proposal.seen } else { Ballot::ZERO };
         let Some(ballot) = proposal.ballot.above(seen) else {
-            self.exhausted(&instance.key, effects);
+            self.exhausted(slot, effects);
             return;
         };
         proposal.ballot = ballot;
@@ -253,29 +273,25 @@ impl Paxos {
             highest: None,
         };
         self.counters.rounds += 1;
-        let verdict = self.prepare_local(&instance, ballot, effects);
+        let instance = state.instance(version);
+        let verdict = self.prepare_local(slot, &instance, ballot, effects);
         if !matches!(verdict, Verdict::Superseded { .. }) {
-            let message = Message::Prepare {
-                instance: instance.clone(),
-                ballot,
-            };
-            self.ask(&instance, Tally::EMPTY, message, effects);
-            self.arm_resend_timer(&instance.key, effects);
+            self.ask(
+                slot,
+                Tally::EMPTY,
+                &Message::Prepare { instance, ballot },
+                effects,
+            );
+            self.arm_resend_timer(slot, effects);
         }
-        self.on_local_verdict(&instance, ballot, verdict, effects);
+        self.on_local_verdict(slot, version, ballot, verdict, effects);
     }
 
     /// Sends this phase's request to all peers or, in thrifty mode, to a minimal quorum that
     /// prefers the members of `first`.
-    fn ask(
-        &mut self,
-        instance: &Instance,
-        first: Tally,
-        message: Message,
-        effects: &mut Effects<Self>,
-    ) {
+    fn ask(&mut self, slot: SlotId, first: Tally, message: &Message, effects: &mut Effects<Self>) {
         let quorums = self.config.quorums();
-        let Some(proposal) = self.proposals.get(&instance.key) else {
+        let Some(proposal) = self.slots.proposal(slot) else {
             return;
         };
         let needed = match proposal.phase {
@@ -287,18 +303,18 @@ impl Paxos {
             asked.add(quorums.members(), node);
             effects.send_early(node, message.clone(), MY_BALLOT);
         }
-        if let Some(proposal) = self.proposals.get_mut(&instance.key) {
+        if let Some(proposal) = self.slots.proposal_mut(slot) {
             proposal.asked = asked;
         }
     }
 
     /// Sets the retransmission timer for this phase's request.
-    pub(crate) fn arm_resend_timer(&self, key: &Key, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.proposals.get(key) else {
+    pub(crate) fn arm_resend_timer(&self, slot: SlotId, effects: &mut Effects<Self>) {
+        let Some(proposal) = self.slots.proposal(slot) else {
             return;
         };
         let bytes = match &proposal.phase {
-            Phase::Accepting { value } => value.len(),
+            Phase::Accepting { value, .. } => value.len(),
             // Promises carry the accepted value, which is the value that a repair proposes.
             Phase::Preparing { .. } if proposal.repair => proposal.value.len(),
             Phase::Preparing { .. } | Phase::Waiting => 0,
@@ -310,14 +326,15 @@ impl Paxos {
     pub(crate) fn on_promise(
         &mut self,
         from: NodeId,
-        instance: Instance,
+        slot: SlotId,
+        version: Version,
         ballot: Ballot,
         accepted: Option<Acceptance>,
         effects: &mut Effects<Self>,
     ) {
         if accepted
             .as_ref()
-            .is_some_and(|a| a.ballot >= ballot || !a.ballot.is_sound())
+            .is_some_and(|a| a.ballot >= ballot || !is_acceptable(version, a.ballot))
         {
             // Either a late duplicate from an acceptor that has since accepted this ballot, or a
             // faulty peer.
@@ -325,7 +342,7 @@ impl Paxos {
         }
         let first_wins = planted!(self.config, WrongPromiseValue);
         let quorums = self.config.quorums();
-        let Some(proposal) = current(&mut self.proposals, &instance, ballot) else {
+        let Some(proposal) = self.slots[slot].current(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
         };
         let Phase::Preparing { promised, highest } = &mut proposal.phase else {
@@ -341,22 +358,27 @@ impl Paxos {
             *highest = accepted;
         }
         if quorums.is_phase1(*promised) {
-            self.accept(instance, effects);
+            let (promised, highest) = (*promised, highest.take());
+            self.accept(slot, promised, highest, effects);
         }
     }
 
-    /// Phase 2a. Called once a phase 1 quorum has promised.
-    fn accept(&mut self, instance: Instance, effects: &mut Effects<Self>) {
+    /// Phase 2a. Called once a phase 1 quorum has promised, or in round 0. `highest` is the highest
+    /// acceptance that the promises report.
+    pub(crate) fn accept(
+        &mut self,
+        slot: SlotId,
+        promised: Tally,
+        highest: Option<Acceptance>,
+        effects: &mut Effects<Self>,
+    ) {
         let mixes = planted!(self.config, LearnerMixesBallots);
-        let Some(proposal) = self.proposals.get_mut(&instance.key) else {
+        let Some(proposal) = self.slots.proposal_mut(slot) else {
             return;
         };
-        let Phase::Preparing { promised, highest } = &mut proposal.phase else {
-            return;
-        };
-        let (promised, highest) = (*promised, highest.take());
+        let is_free = highest.is_none();
         let value = highest.map_or_else(|| proposal.value.clone(), |held| held.value);
-        proposal.offered |= value == proposal.value;
+        proposal.offered |= is_free || value == proposal.value;
         // A value is chosen by a quorum at a single ballot, so discard the acceptances of earlier
         // ballots.
         if !mixes {
@@ -364,27 +386,30 @@ impl Paxos {
         }
         proposal.phase = Phase::Accepting {
             value: value.clone(),
+            is_free,
         };
         proposal.repeats.0 = 0;
-        let ballot = proposal.ballot;
-        let verdict = self.accept_local(&instance, ballot, &value, effects);
+        let (version, ballot) = (proposal.version, proposal.ballot);
+        let instance = self.slots[slot].instance(version);
+        let verdict = self.accept_local(slot, &instance, ballot, &value, effects);
         if !matches!(verdict, Verdict::Superseded { .. }) {
             let message = Message::Accept {
-                instance: instance.clone(),
+                instance,
                 ballot,
                 value,
             };
-            self.ask(&instance, promised, message, effects);
-            self.arm_resend_timer(&instance.key, effects);
+            self.ask(slot, promised, &message, effects);
+            self.arm_resend_timer(slot, effects);
         }
-        self.on_local_verdict(&instance, ballot, verdict, effects);
+        self.on_local_verdict(slot, version, ballot, verdict, effects);
     }
 
     /// Handles the local acceptor's verdict. A rejection takes effect immediately; a promise or
     /// acceptance counts only once it is durable.
     fn on_local_verdict(
         &mut self,
-        instance: &Instance,
+        slot: SlotId,
+        version: Version,
         ballot: Ballot,
         verdict: Verdict,
         effects: &mut Effects<Self>,
@@ -393,15 +418,15 @@ impl Paxos {
         match verdict {
             Verdict::Yes { .. } => {
                 if planted!(self.config, WrongEarly) {
-                    self.on_accepted(me, instance, ballot, effects);
+                    self.on_accepted(me, slot, version, ballot, effects);
                     let accepted = None;
-                    self.on_promise(me, instance.clone(), ballot, accepted, effects);
+                    self.on_promise(me, slot, version, ballot, accepted, effects);
                 }
             }
             Verdict::Reject { promised } => {
-                self.on_reject(me, instance, ballot, promised, effects);
+                self.on_reject(me, slot, version, ballot, promised, effects);
             }
-            Verdict::Superseded { by } => self.on_superseded(instance, by, effects),
+            Verdict::Superseded { by } => self.on_superseded(slot, version, by, effects),
             Verdict::Conflict => self.counters.refused.second_values += 1,
         }
     }
@@ -409,45 +434,52 @@ impl Paxos {
     pub(crate) fn on_accepted(
         &mut self,
         from: NodeId,
-        instance: &Instance,
+        slot: SlotId,
+        version: Version,
         ballot: Ballot,
         effects: &mut Effects<Self>,
     ) {
         let quorums = self.config.quorums();
-        let Some(proposal) = current(&mut self.proposals, instance, ballot) else {
+        let Some(proposal) = self.slots[slot].current(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
         };
-        let Phase::Accepting { value } = &proposal.phase else {
+        let Phase::Accepting { value, is_free } = &proposal.phase else {
             return; // This proposer has abandoned the ballot.
         };
-        let value = value.clone();
         if proposal.accepted.add(quorums.members(), from) && quorums.is_phase2(proposal.accepted) {
-            let accepted = proposal.accepted;
-            self.announce(instance, ballot, &value, accepted, effects);
-            self.learn(
-                instance,
-                Acceptance { ballot, value },
-                Source::Counted,
-                effects,
-            );
+            let (value, is_free) = (value.clone(), *is_free);
+            let instance = self.slots[slot].instance(version);
+            self.grant_round_zero(slot, version, is_free);
+            self.announce(slot, &instance, &value, effects);
+            let acceptance = Acceptance { ballot, value };
+            self.learn(slot, &instance, acceptance, Source::Counted, effects);
         }
     }
 
-    /// Sends `Chosen` to the other learners. Omits the value for those that have accepted it.
+    /// Sends `Chosen` to the other learners. Omits the value for those that have accepted it, or will
+    /// have when the message arrives. A learner that lacks it after all ignores the message.
     fn announce(
         &self,
+        slot: SlotId,
         instance: &Instance,
-        ballot: Ballot,
         value: &Bytes,
-        accepted: Tally,
         effects: &mut Effects<Self>,
     ) {
-        let members = self.config.quorums().members();
+        let Some(proposal) = self.slots.proposal(slot) else {
+            return;
+        };
+        let (ballot, members) = (proposal.ballot, self.config.quorums().members());
+        let is_undisturbed = is_uncontended(ballot) && proposal.rejected == Tally::EMPTY;
+        let holders = if is_undisturbed {
+            proposal.asked
+        } else {
+            proposal.accepted
+        };
         for node in members.others(self.config.node()) {
             let message = Message::Chosen {
                 instance: instance.clone(),
                 ballot,
-                value: (!accepted.has(members, node)).then(|| value.clone()),
+                value: (!holders.has(members, node)).then(|| value.clone()),
             };
             effects.send_early(node, message, Early::QuorumHolds);
         }
@@ -458,12 +490,17 @@ impl Paxos {
         let me = self.config.node();
         match fact {
             LocalResponse::Promise {
-                instance,
+                slot,
+                version,
                 ballot,
                 accepted,
-            } => self.on_promise(me, instance, ballot, accepted, effects),
-            LocalResponse::Acceptance { instance, ballot } => {
-                self.on_accepted(me, &instance, ballot, effects);
+            } => self.on_promise(me, slot, version, ballot, accepted, effects),
+            LocalResponse::Acceptance {
+                slot,
+                version,
+                ballot,
+            } => {
+                self.on_accepted(me, slot, version, ballot, effects);
             }
             LocalResponse::Report { read, report } => self.on_report(me, read, report, effects),
         }

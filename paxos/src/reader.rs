@@ -30,6 +30,7 @@
 
 use crate::{
     Message, Paxos, Timer,
+    acceptor::is_acceptable,
     learner::Source,
     message::{Acceptance, ReadId},
     node::Work,
@@ -116,7 +117,7 @@ impl Paxos {
         }
         let number = self.number();
         self.tokens.insert(token, Work::Read(number));
-        self.readers.entry(key.clone()).or_default().push(number);
+        self.readers.get_or_default(key.clone()).push(number);
         let read = Read {
             key,
             token,
@@ -174,11 +175,12 @@ impl Paxos {
     /// The local report for `key`: the value known to be chosen, or the accepted value if its
     /// version is newer.
     fn report(&self, key: &Key) -> Report {
-        let register = self.acceptor.register(key);
+        let slot = self.slots.get(key);
+        let register = slot.map(|slot| &slot.register);
         let accepted = register.and_then(|register| register.accepted.clone());
         let version = register.map_or(Version::ZERO, |register| register.version);
         let newest = accepted.as_ref().map_or(Version::ZERO, |(v, _)| *v);
-        match self.learned(key) {
+        match slot.and_then(|slot| slot.learned.as_ref()) {
             Some(learned) if learned.version >= newest => Report {
                 version: version.max(learned.version),
                 accepted: Some((learned.version, learned.acceptance.clone())),
@@ -225,7 +227,7 @@ impl Paxos {
             && report
                 .accepted
                 .as_ref()
-                .is_none_or(|(v, a)| *v <= report.version && a.ballot.is_sound());
+                .is_none_or(|(v, a)| *v <= report.version && is_acceptable(*v, a.ballot));
         if !sound {
             self.counters.refused.unsound_numbers += 1;
             return;
@@ -306,7 +308,8 @@ impl Paxos {
                 // Learning the value completes every read of the key that has a quorum of reports,
                 // including this one.
                 let instance = Instance { key, version };
-                self.learn(&instance, acceptance, Source::Found, effects);
+                let slot = self.slots.find_or_create(&instance.key);
+                self.learn(slot, &instance, acceptance, Source::Found, effects);
             }
             Finding::Again { floor } => self.query(number, floor, effects),
             Finding::Open(..) => {
@@ -322,7 +325,7 @@ impl Paxos {
 
     /// Re-evaluates the reads of `key` after the learner has changed.
     pub(crate) fn review_reads(&mut self, key: &Key, effects: &mut Effects<Self>) {
-        for number in self.readers.get(key).cloned().unwrap_or_default() {
+        for number in self.readers_of(key).to_vec() {
             self.review(number, effects);
         }
     }
@@ -337,10 +340,10 @@ impl Paxos {
             return; // The proposal has timers of its own.
         }
         if let Finding::Open(version, value) = self.finding(read) {
-            let key = read.key.clone();
+            let slot = self.slots.find_or_create(&read.key);
             if self
-                .proposals
-                .get(&key)
+                .slots
+                .proposal(slot)
                 .is_some_and(|running| running.version != version)
             {
                 self.query(number, Version::ZERO, effects);
@@ -348,7 +351,7 @@ impl Paxos {
             }
             let read = self.reads.get_mut(&number).expect("it was there");
             read.repairing = true;
-            self.repair(Instance { key, version }, value, effects);
+            self.repair(slot, version, value, effects);
             return;
         }
         let limit = self.config.options().attempts;
@@ -399,8 +402,16 @@ impl Paxos {
         }
     }
 
+    fn readers_of(&self, key: &Key) -> &[u64] {
+        // Every write asks, so do not hash the key while there are no reads.
+        match self.readers.is_empty() {
+            true => &[],
+            false => self.readers.get(key).map_or(&[], Vec::as_slice),
+        }
+    }
+
     fn reads_awaiting_repair(&self, key: &Key) -> Vec<u64> {
-        let readers = self.readers.get(key).into_iter().flatten();
+        let readers = self.readers_of(key).iter();
         let repairing = |number: &&u64| self.reads.get(number).is_some_and(|read| read.repairing);
         readers.filter(repairing).copied().collect()
     }
@@ -439,12 +450,14 @@ impl Paxos {
             return;
         };
         self.suspect(read.asked, read.responded);
-        let idle = self
-            .proposals
-            .get(&read.key)
-            .is_some_and(|proposal| proposal.waiting.is_empty());
-        if idle && !self.wants_repair(&read.key) {
-            self.end(&read.key, effects);
+        if let Some(slot) = self.slots.find(&read.key)
+            && self
+                .slots
+                .proposal(slot)
+                .is_some_and(|proposal| proposal.waiting.is_empty())
+            && !self.wants_repair(&read.key)
+        {
+            self.end(slot, effects);
         }
     }
 

@@ -11,13 +11,13 @@
 
 use crate::{
     Paxos, Record,
-    acceptor::{Acceptor, Oldest, Register},
+    acceptor::{Oldest, Register},
+    slots::{Slot, SlotId},
 };
 use consensus_core::{
     Ballot, Effects, IgnoredInEq, Lsn,
     contract::register::{Instance, Key},
 };
-use core::ops::Bound;
 
 /// Approximate size in bytes of a register and its record, excluding key and value.
 const OVERHEAD: usize = 32;
@@ -29,8 +29,8 @@ const MAX_CALL_BYTES: usize = 4 << 20;
 /// The progress of a reclamation pass.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Cursor {
-    /// The last key visited.
-    key: Key,
+    /// The number of slots visited.
+    visited: usize,
     /// The pass rewrites the registers that depend on records below this LSN.
     before: Lsn,
     /// Bytes that must be rewritten to keep up with new records.
@@ -49,13 +49,11 @@ impl Paxos {
     /// Rewrites the live state in old records, a bounded amount per call.
     pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
         let step = self.config.options().reclaim_step;
-        if let Some(unneeded) = self.acceptor.reclaim(before, step, effects) {
+        if let Some(unneeded) = self.reclaim(before, step, effects) {
             effects.release(unneeded);
         }
     }
-}
 
-impl Acceptor {
     /// Rewrites `step` registers that depend on a record older than `before`, visiting at most
     /// about 16 times as many, and continues further if needed to keep up with the log.
     ///
@@ -63,15 +61,17 @@ impl Acceptor {
     /// with which the pass began, because the first registers were not checked against a later one.
     fn reclaim(&mut self, before: Lsn, step: usize, effects: &mut Effects<Paxos>) -> Option<Lsn> {
         let (start, before, owed) = match self.cursor.take() {
-            Some(Cursor { key, before, owed }) => (Bound::Excluded(key), before, *owed),
-            None => (Bound::Unbounded, before, 0),
+            Some(Cursor {
+                visited,
+                before,
+                owed,
+            }) => (visited, before, *owed),
+            None => (0, before, 0),
         };
         let due = owed.saturating_sub(MIN_STEP_BYTES).min(MAX_CALL_BYTES);
         let (mut written, mut done) = (0, 0);
-        let keys = self
-            .registers
-            .range_mut::<Key, _>((start, Bound::Unbounded));
-        for (looked, (key, register)) in keys.enumerate() {
+        for (looked, id) in (start..self.slots.len()).enumerate() {
+            let Slot { key, register, .. } = &mut self.slots[SlotId(id)];
             if register.oldest.0 < before {
                 register.rewrite(key, effects);
                 written += 1;
@@ -82,8 +82,12 @@ impl Acceptor {
                 done += OVERHEAD / 4;
             }
             if (written >= step || looked >= step.saturating_mul(16)) && done >= due {
-                let (key, owed) = (key.clone(), IgnoredInEq(owed.saturating_sub(done)));
-                self.cursor = Some(Cursor { key, before, owed });
+                let (visited, owed) = (id + 1, IgnoredInEq(owed.saturating_sub(done)));
+                self.cursor = Some(Cursor {
+                    visited,
+                    before,
+                    owed,
+                });
                 return None;
             }
         }

@@ -4,7 +4,7 @@
 //! A phase 1 quorum holds the newest chosen version or a later one (see `acceptor.rs`), and every
 //! ballot from the one that chose a version on has the chosen value [Lamport01 §2.2, P2c].
 
-use crate::{Acceptance, Paxos, Record};
+use crate::{Acceptance, Paxos, Record, slots::Slot};
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use consensus_core::{
     Ballot, Boot, NodeId,
@@ -27,7 +27,7 @@ impl RegisterRecovery for Paxos {
     fn merge(nodes: &[Self]) -> Result<Vec<Record>, Key> {
         let rank = |(version, acceptance): &(Version, Acceptance)| (*version, acceptance.ballot);
         let mut newest = BTreeMap::new();
-        for (key, register) in nodes.iter().flat_map(|node| &node.acceptor.registers) {
+        for Slot { key, register, .. } in nodes.iter().flat_map(|node| node.slots.iter()) {
             let Some(accepted) = &register.accepted else {
                 continue;
             };

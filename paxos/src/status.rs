@@ -68,11 +68,13 @@ impl Paxos {
         Status {
             node: self.config.node(),
             boot: self.boot,
-            keys: self.acceptor.count(),
-            learned: self.learner.len(),
+            keys: self.slots.register_count,
+            learned: self.slots.learned_count,
             proposals: self.proposals.len(),
             reads: self.reads.len(),
-            ballot: self.proposals.values().map(|p| p.ballot).max(),
+            ballot: self
+                .proposals
+                .max_of(|_, slot| Some(self.slots.proposal(*slot)?.ballot)),
             rounds: self.counters.rounds,
             preempted: self.counters.preempted,
             refused: self.counters.refused,

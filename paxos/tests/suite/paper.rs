@@ -226,6 +226,7 @@ fn px_06_the_highest_ballot_decides_the_value() {
         c.network.clear();
         c.syncs_immediately = false;
         c.propose(1, "z");
+        assert!(c.fire(1, Timer::Retry), "it was the turn of node 5");
         for to in 2..=5 {
             c.deliver(1, to, "Prepare");
             c.sync(to);
@@ -475,6 +476,7 @@ fn px_15_exhausted_ballots_cause_a_rejection() {
     let mut c = cluster(3);
     c.invent(1, 2, prepare(Ballot::ROUND_LIMIT - 1, 1));
     let token = c.propose(2, "x");
+    assert!(c.fire(2, Timer::Retry), "it was the turn of node 1");
     let reason = Reason::Exhausted;
     assert_eq!(c.told(2, token), Some(&Event::Rejected { token, reason }));
 }

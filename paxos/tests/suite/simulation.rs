@@ -57,7 +57,13 @@ mod planted {
     fn every_planted_bug_is_found_within_its_seeds() {
         for fault in PlantedBug::ALL {
             let (seeds, settings) = bound(fault);
-            let plant = |options: &mut paxos::Options| options.fault = Some(fault);
+            let plant = |options: &mut paxos::Options| {
+                options.fault = Some(fault);
+                if fault == PlantedBug::BallotReused {
+                    // Phase 1 then ends before the local sync, and instances stay open for long.
+                    (options.phase1, options.phase2, options.thrifty) = (Some(1), Some(3), false);
+                }
+            };
             let found = first_violation::<Paxos>(0..seeds, &settings, &plant);
             println!("{fault:?}: {found:?}");
             assert!(found.is_some(), "{fault:?} survived {seeds} seeds");

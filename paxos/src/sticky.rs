@@ -1,0 +1,208 @@
+//! Sticky Paxos ([`Backoff::STICKY`](crate::Backoff::STICKY)): a node that writes a key again skips
+//! phase 1, as in Megastore.
+//!
+//! A ballot is *free* if no promise reported a value. The proposer whose free ballot chose version v
+//! may send one `Accept` for v+1 in round 0. Phase 1 could not report a value, because no ballot
+//! precedes round 0, provided that round 0 has a single proposal:
+//!
+//! 1. *One owner.* Every ballot above a chosen one finds an acceptance, so of the ballots that
+//!    choose v, only the lowest can be free.
+//! 2. *One use.* The right is for v+1 only, and is consumed by the first proposal.
+//! 3. *One incarnation.* The right is volatile, because a restarted node cannot tell whether it has
+//!    used it.
+//!
+//! The right lapses when another node sends a `Prepare` for the key. Otherwise its owner would
+//! always be a round trip ahead, and starve the others.
+//!
+//! # Negotiation
+//!
+//! Release 0.1.2 drops messages with round 0 and does not open a log that contains it, so a node uses
+//! round 0 only after every peer has declared that it is sticky too. The declaration is a `Query` of
+//! read number 0, which no read has. A sticky node responds with a `Report` of the next round. Any
+//! other node treats it as a read, and echoes the round.
+
+use crate::{Message, Paxos, ReadId, proposer::MY_BALLOT, slots::SlotId};
+use consensus_core::{
+    Effects, IgnoredInEq, NodeId, Tally,
+    contract::register::{Key, Version},
+    sorted::SortedSet,
+};
+use core::mem;
+
+/// The read number of the negotiation.
+pub(crate) const PROBE_NUMBER: u64 = 0;
+const PROBE_ROUND: u64 = 0;
+const CONSENT_ROUND: u64 = 1;
+/// The largest number of proposals between two probes of a peer that has not consented.
+const PROBE_INTERVAL_MAX: u32 = 256;
+
+/// A proposer's claim to round 0 of one key.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Tenure {
+    /// The version whose round 0 this incarnation may use, or zero.
+    version: Version,
+    /// Whether another node has sent a `Prepare` since this node's last proposal began.
+    is_contended: bool,
+}
+
+/// Which peers accept round 0.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Negotiation {
+    consenting: SortedSet<NodeId>,
+    /// The consenting peers that have not been unreachable since. The others are asked again,
+    /// because they may have restarted with other options.
+    confirmed: SortedSet<NodeId>,
+    /// Proposals since a peer was last unreachable. Affects only when probes are repeated.
+    proposals: IgnoredInEq<u32>,
+}
+
+impl Negotiation {
+    pub(crate) fn on_unreachable(&mut self, node: NodeId) {
+        self.confirmed.remove(&node);
+        self.proposals.0 = 0;
+    }
+
+    fn record(&mut self, node: NodeId, consents: bool) {
+        for peers in [&mut self.consenting, &mut self.confirmed] {
+            match consents {
+                true => peers.insert(node),
+                false => peers.remove(&node),
+            };
+        }
+    }
+}
+
+/// Bugs of sticky Paxos that can be injected to show that the checkers detect them.
+#[cfg(feature = "faults")]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub enum StickyBug {
+    /// A proposer that adopted a value also gets round 0.
+    AdopterOwnsRoundZero,
+    /// A proposer may use round 0 of any later version.
+    RoundZeroOfAnyVersion,
+    /// Round 0 can be used twice.
+    RoundZeroReused,
+    /// A restarted node infers its right to round 0 from its last acceptance.
+    RoundZeroSurvivesRestart,
+}
+
+impl Paxos {
+    /// Injects a bug. Call this before the first input.
+    #[cfg(feature = "faults")]
+    pub fn plant(&mut self, bug: StickyBug) {
+        self.sticky_bug = Some(bug);
+        if bug == StickyBug::RoundZeroSurvivesRestart {
+            for slot in (0..self.slots.len()).map(SlotId) {
+                let state = &mut self.slots[slot];
+                if let Some((version, acceptance)) = &state.register.accepted
+                    && acceptance.ballot.node == self.config.node()
+                {
+                    state.tenure.version = version.next();
+                }
+            }
+        }
+    }
+
+    pub(crate) fn is_sticky(&self) -> bool {
+        self.config.options().backoff.is_sticky()
+    }
+
+    pub(crate) fn all_members_are_sticky(&self) -> bool {
+        self.negotiation.consenting.len() + 1 == self.config.quorums().members().count()
+    }
+
+    /// Called when a ballot of this node has chosen `version`.
+    pub(crate) fn grant_round_zero(&mut self, slot: SlotId, version: Version, was_free: bool) {
+        let any_ballot = consensus_core::planted!(self.sticky_bug, StickyBug::AdopterOwnsRoundZero);
+        if self.is_sticky() && (was_free || any_ballot) {
+            self.slots[slot].tenure.version = version.next();
+        }
+    }
+
+    /// Called when another node has sent a `Prepare` for the key.
+    pub(crate) fn revoke_round_zero(&mut self, slot: SlotId) {
+        self.slots[slot].tenure.is_contended = self.is_sticky();
+    }
+
+    /// Consumes the right to round 0. Returns whether a proposal for `version` may use it.
+    pub(crate) fn claim_round_zero(&mut self, slot: SlotId, version: Version) -> bool {
+        let tenure = mem::take(&mut self.slots[slot].tenure);
+        if consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroReused) {
+            self.slots[slot].tenure.version = tenure.version;
+        }
+        let any_version =
+            consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroOfAnyVersion);
+        if any_version && tenure.version > Version::ZERO && tenure.version < version {
+            return true;
+        }
+        tenure.version == version && !tenure.is_contended && self.all_members_are_sticky()
+    }
+
+    /// Starts the proposals that claimed round 0 in this batch. Waiting for the end of the batch
+    /// costs no time, and a proposal that has ended or has been preempted by then offers no value.
+    pub(crate) fn start_round_zero(&mut self, effects: &mut Effects<Self>) {
+        while let Some(number) = self.round_zero_claims.pop_front() {
+            let Some(&slot) = self.proposals.get(&number) else {
+                continue;
+            };
+            let state = &mut self.slots[slot];
+            let Some(proposal) = state.proposal.as_mut().filter(|p| p.attempts == 0) else {
+                continue;
+            };
+            if (state.register.version, state.register.promised) > (proposal.version, self.own) {
+                proposal.seen = state.register.promised_for(proposal.version);
+                self.take_turn(slot, effects);
+            } else {
+                proposal.attempts = 1;
+                self.counters.rounds += 1;
+                self.accept(slot, Tally::EMPTY, None, effects);
+            }
+        }
+    }
+
+    /// Asks the peers that are not known to be sticky. Called at the start and for each proposal, and
+    /// backs off exponentially.
+    pub(crate) fn probe_peers(&mut self, effects: &mut Effects<Self>) {
+        if !self.is_sticky() {
+            return;
+        }
+        let count = self.negotiation.proposals.wrapping_add(1);
+        self.negotiation.proposals.0 = count;
+        if !count.is_power_of_two() && !count.is_multiple_of(PROBE_INTERVAL_MAX) {
+            return;
+        }
+        let read = ReadId {
+            boot: self.boot,
+            number: PROBE_NUMBER,
+            round: PROBE_ROUND,
+        };
+        for node in self.config.quorums().members().others(self.config.node()) {
+            if !self.negotiation.confirmed.contains(&node) {
+                let key = Key::new();
+                effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
+            }
+        }
+    }
+
+    pub(crate) fn on_probe(&mut self, from: NodeId, read: ReadId, effects: &mut Effects<Self>) {
+        self.negotiation.record(from, true);
+        let consent = Message::Report {
+            key: Key::new(),
+            read: ReadId {
+                round: CONSENT_ROUND,
+                ..read
+            },
+            version: Version::ZERO,
+            accepted: None,
+            chosen: false,
+        };
+        effects.send(from, consent);
+    }
+
+    pub(crate) fn on_probe_response(&mut self, from: NodeId, read: ReadId) {
+        if read.boot == self.boot {
+            self.negotiation.record(from, read.round == CONSENT_ROUND);
+        }
+    }
+}

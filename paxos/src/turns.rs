@@ -1,0 +1,64 @@
+//! Proposers take turns on a contended key ([`Backoff::TURNS`](crate::Backoff::TURNS)).
+//!
+//! A node's *seniority* for a key is the number of its proposals since its value was last chosen,
+//! and its first ballot has that round. The node that has waited longest therefore wins the next
+//! version. The others wait for its `Chosen` instead of preempting it, which gives one write per 2.5
+//! round trips. Paxos is safe with any increasing ballots and any delay.
+
+use crate::{Paxos, Timer, proposer::Phase, slots::SlotId};
+use consensus_core::{Ballot, Effects, NodeId};
+use core::{ops::RangeInclusive, time::Duration};
+
+impl Paxos {
+    /// Starts the first ballot of a proposal, unless it is another node's turn.
+    pub(crate) fn take_turn(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        let state = &mut self.slots[slot];
+        let Some(proposal) = &mut state.proposal else {
+            return;
+        };
+        if self.config.options().backoff.takes_turns() && !proposal.repair {
+            // `prepare` picks a round above this one.
+            proposal.ballot.round = state.seniority.into();
+            state.seniority = state.seniority.saturating_add(1);
+            let (number, rival) = (proposal.number, proposal.seen);
+            if rival.round > u64::from(state.seniority) && self.yields_to(rival) {
+                return effects.set_timer(Timer::Retry(number), self.retry_delay(rival, 0));
+            }
+        }
+        self.prepare(slot, effects);
+    }
+
+    /// Whether to let the owner of a higher ballot finish.
+    fn yields_to(&self, rival: Ballot) -> bool {
+        self.config.options().backoff.takes_turns()
+            && rival.node != self.config.node()
+            && !self.silent.contains(&rival.node)
+    }
+
+    /// The delay of the next ballot after `lost` ballots, of which `rival` preempted the last.
+    pub(crate) fn retry_delay(&self, rival: Ballot, lost: u32) -> RangeInclusive<Duration> {
+        let options = self.config.options();
+        if !self.yields_to(rival) {
+            return options.backoff.wait(lost);
+        }
+        // The rival's `Chosen` ends this wait, so the timer only covers a rival that has failed. It
+        // grows in case the rival is merely slow.
+        let timeout = options.resend.saturating_mul(lost.clamp(1, 8));
+        timeout..=timeout.saturating_mul(2)
+    }
+
+    /// Stops waiting for the turns of an unreachable node.
+    pub(crate) fn skip_turns_of(&mut self, node: NodeId, effects: &mut Effects<Self>) {
+        let backoff = self.config.options().backoff;
+        if !backoff.takes_turns() {
+            return;
+        }
+        let waiting = self.proposals_where(|p| p.phase == Phase::Waiting && p.seen.node == node);
+        for proposal in waiting
+            .into_iter()
+            .filter_map(|slot| self.slots.proposal(slot))
+        {
+            effects.set_timer(Timer::Retry(proposal.number), backoff.wait(proposal.lost));
+        }
+    }
+}
