@@ -201,6 +201,8 @@ impl Assembly {
         let required_peers = RequiredPeers::of::<A>(&protocol, &self.members, node);
         #[cfg(feature = "monitor")]
         let is_apart = self.options.placement == runtime::Placement::Apart;
+        let isolation =
+            super::isolation::Isolation::new::<A>(&protocol, &self.members, node, &endpoint);
         let parts = NodeParts {
             node,
             boot,
@@ -246,8 +248,14 @@ impl Assembly {
             let replica = checksums::Replica { handle, watch };
             checksums.start(&endpoint, replica, Box::pin(running.ended()));
         }
-        let participation =
-            Participation::new(&endpoint, node, self.group, A::CONTRACT, running.watch());
+        let participation = Participation::new(
+            &endpoint,
+            node,
+            self.group,
+            A::CONTRACT,
+            running.watch(),
+            isolation,
+        );
         let status_source = Arc::new(inspect::StatusSource {
             participation: participation.clone(),
             algorithm: A::NAME,

@@ -46,6 +46,7 @@ mod founding;
 mod full_disk;
 mod host;
 mod inspect;
+mod isolation;
 mod joins;
 mod leader_task;
 mod leaderless;

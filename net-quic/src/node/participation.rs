@@ -1,6 +1,6 @@
 //! Whether a replica takes part in its group, for client requests, readiness and the status.
 
-use super::bootstrap::describe_wait;
+use super::{bootstrap::describe_wait, isolation::Isolation};
 use crate::{
     Endpoint,
     transport::{bootstrap::Bootstrap, cluster_settings::ClusterSettings, growth::Doubt},
@@ -28,7 +28,8 @@ pub fn cluster_settings<A: Algorithm>(options: &A::Options) -> BTreeMap<String, 
 }
 
 /// The conditions under which a replica is cut off from its group: it waits for bootstrap, may have
-/// bootstrapped a second time, or has different settings. Does not keep the endpoint alive.
+/// bootstrapped a second time, has different settings, or is isolated.
+/// Does not keep the endpoint alive.
 #[derive(Clone)]
 pub(super) struct Participation {
     node: NodeId,
@@ -37,6 +38,7 @@ pub(super) struct Participation {
     watch: Watch,
     bootstrap: Arc<Bootstrap>,
     settings: Arc<ClusterSettings>,
+    isolation: Arc<Isolation>,
 }
 
 impl Participation {
@@ -46,6 +48,7 @@ impl Participation {
         group: GroupId,
         contract: Contract,
         watch: Watch,
+        isolation: Isolation,
     ) -> Self {
         Self {
             node,
@@ -54,6 +57,7 @@ impl Participation {
             watch,
             bootstrap: Arc::clone(endpoint.bootstrap()),
             settings: Arc::clone(endpoint.cluster_settings()),
+            isolation: Arc::new(isolation),
         }
     }
 
@@ -92,19 +96,20 @@ impl Participation {
         peers.retain(|peer| !differences.contains_key(peer));
     }
 
-    /// Whether a client request has to go to another node. Two atomic loads in the usual case.
+    /// Whether a client request has to go to another node. Runs for every request.
     pub(super) fn is_cut_off(&self) -> bool {
         // A replicated log rejects requests by itself while it has no leader. Other protocols would
         // keep the client waiting for a quorum, or respond from an empty local state.
         match self.contract {
             Contract::ReplicatedLog => self.doubt().is_some(),
-            _ => self.obstacle().is_some(),
+            _ => self.obstacle().is_some() || self.isolation.is_isolated(&self.watch),
         }
     }
 
-    /// Gives a bootstrap that is in progress a moment. Returns whether the replica is still cut off.
+    /// Gives a bootstrap or a start a moment. Returns whether the replica is still cut off.
     pub(super) async fn stays_cut_off(&self) -> bool {
         let _ = timeout(REQUEST_WAITS, self.bootstrap.released(self.group)).await;
+        self.isolation.wait_for_startup(&self.watch).await;
         self.is_cut_off()
     }
 

@@ -1,7 +1,14 @@
 //! Each operator command against each algorithm of the server: it works, or says why not.
 
 use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
-use std::{fs, time::Instant};
+use consensus_core::{
+    ClientId, Sequence, kv,
+    service::{Answer, Refusal},
+};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 const LOGS: &str = "raft multipaxos";
 const FIXED: &str = "paxos twophase threephase";
@@ -107,4 +114,55 @@ fn no_command_creates_more_members_than_a_group_can_have() {
         assert_eq!(directory.named("new"), 0);
     }
     directory.ended(0, &["init", "new", "--at", &most]);
+}
+
+/// Every node of these services accepts calls, so a client would otherwise wait at the isolated one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_peers_rejects_a_write_definitely() {
+    for (algorithm, line, write) in [
+        ("paxos", "", kv::put(b"key", b"value")),
+        (
+            "twophase",
+            "shards = 2",
+            kv::encode(&super::shards::payment()),
+        ),
+    ] {
+        let directory = TestDir::new(&format!("isolated-{algorithm}"));
+        let mut cluster = Cluster::found_with(&directory, algorithm, line);
+        let mut sequence = 0;
+        let mut write_until = async |cluster: &Cluster, is_executed: bool| {
+            let (client, deadline) = (cluster.client("client"), Instant::now() + PATIENCE);
+            loop {
+                sequence += 1;
+                let timeout = Duration::from_millis(1_500);
+                let result = client
+                    .call(ClientId(1), Sequence(sequence), write.clone(), timeout)
+                    .await;
+                let outcome = match result {
+                    Ok(Answer::Done(_)) => Some(true),
+                    Ok(Answer::Refused(Refusal::NotLeader(None)))
+                    | Err(net_quic::CallError::Unreachable { .. }) => Some(false),
+                    _ => None,
+                };
+                if outcome == Some(is_executed) {
+                    return;
+                }
+                assert!(Instant::now() < deadline, "{algorithm}: {result:?}");
+            }
+        };
+        write_until(&cluster, true).await;
+        cluster.kill_node(2);
+        cluster.kill_node(3);
+        cluster.kill_node(1);
+        cluster.start_node(1, crate::program().as_ref());
+        let operator = cluster.client("operator");
+        let deadline = Instant::now() + PATIENCE;
+        while super::cluster::inspect(&operator, 1).await.is_none() {
+            assert!(Instant::now() < deadline, "node 1 does not restart");
+        }
+        write_until(&cluster, false).await;
+        cluster.start_node(2, crate::program().as_ref());
+        cluster.start_node(3, crate::program().as_ref());
+        write_until(&cluster, true).await;
+    }
 }

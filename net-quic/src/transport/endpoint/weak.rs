@@ -27,6 +27,17 @@ impl Endpoint {
         }
     }
 
+    /// Returns whether a node is connected.
+    pub(crate) fn weak_is_connected(&self) -> impl Fn(NodeId) -> bool + Send + Sync + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move |node| {
+            let peer = shared
+                .upgrade()
+                .and_then(|shared| shared.peer_table.find(node));
+            peer.is_some_and(|peer| peer.is_connected())
+        }
+    }
+
     /// As [`round_trips`](Self::round_trips).
     pub(crate) fn weak_round_trips(
         &self,
