@@ -10,7 +10,10 @@ use super::{
 };
 use bytes::Bytes;
 use consensus_core::{
-    GroupId, Lsn, NodeId, kv,
+    ClientId, GroupId, Lsn, NodeId, Sequence, Time, Wire as _,
+    check::{History, linearizable},
+    kv,
+    service::Answer,
     storage::{
         Completion, Disk as _, DiskFailure,
         wal::{self, Wal},
@@ -23,7 +26,10 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::OnceLock,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
     time::{Duration, Instant},
 };
 
@@ -228,6 +234,118 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
     }
     let written = load.end().await;
     assert_eq!(keys(&cluster.client("client"), written).await, written);
+}
+
+/// The history of several clients, and the number of operations that each has completed.
+#[derive(Default)]
+struct Recording {
+    history: Mutex<History>,
+    completed: [AtomicU64; 3],
+}
+
+impl Recording {
+    /// Writes a key of its own repeatedly, and in between writes and reads those of all clients.
+    async fn run_client(self: Arc<Self>, client: net_quic::Client, id: u16, start: Instant) {
+        let now = || Time::ZERO + start.elapsed();
+        for sequence in 1..u64::MAX {
+            let owner = if sequence % 8 < 6 {
+                u64::from(id)
+            } else {
+                1 + sequence % 3
+            };
+            let (key, value) = (owner.to_string().into(), format!("{id}/{sequence}").into());
+            let operation = match sequence % 8 {
+                7 => kv::Operation::Get { key },
+                _ => kv::Operation::Put { key, value },
+            };
+            let body = kv::encode(&operation);
+            let pending = self
+                .history
+                .lock()
+                .unwrap()
+                .invoke(id.into(), now(), operation);
+            match client
+                .call(ClientId(id.into()), Sequence(sequence), body, PATIENCE)
+                .await
+            {
+                Ok(Answer::Done(result)) => {
+                    let outcome = kv::Outcome::decode(result).unwrap();
+                    self.history.lock().unwrap().answer(pending, now(), outcome);
+                    self.completed[usize::from(id) - 1].fetch_add(1, SeqCst);
+                }
+                Ok(Answer::Refused(_)) => self.history.lock().unwrap().refuse(pending),
+                Ok(Answer::Unknown) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn wait_for_progress(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        for completed in &self.completed {
+            let target = completed.load(SeqCst) + 30;
+            while completed.load(SeqCst) < target {
+                assert!(Instant::now() < deadline, "a client makes no progress");
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
+    }
+}
+
+/// The earlier release drops messages with round 0, and does not open a log that contains it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_linearizable() {
+    let Some(old) = released() else { return };
+    let directory = TestDir::new("upgrade-sticky");
+    let mut cluster = found(&directory, old, "paxos");
+    let (recording, start) = (Arc::new(Recording::default()), Instant::now());
+    let clients = [1, 2, 3].map(|node| {
+        let client = cluster.client("client").near(NodeId(node));
+        tokio::spawn(Arc::clone(&recording).run_client(client, node, start))
+    });
+    let has_round_0 = |node: u16| {
+        let data = directory.0.join(format!("old/data-{node}"));
+        let (identity, _) = wal::whose(&data).unwrap();
+        let opened = Wal::open(&data, identity, wal::Options::default(), Unheard).unwrap();
+        opened.records.iter().any(|record| {
+            let record = paxos::Record::decode(record.bytes.clone());
+            matches!(record, Ok(paxos::Record::Accepted { ballot, .. }) if ballot.round == 0)
+        })
+    };
+    let is_connected = |status: &serde_json::Value| {
+        status["connected"]
+            .as_array()
+            .is_some_and(|peers| peers.len() == 2)
+    };
+    recording.wait_for_progress().await;
+    // Node 1 restarts a second time, to show its log while node 3 still runs the old release.
+    for node in [1, 2, 1, 3] {
+        cluster.stop_node(node);
+        assert!(!has_round_0(node), "node {node}");
+        let config = fs::read_to_string(cluster.config(node)).unwrap();
+        let option = "options = { sticky = \"on\" }\n";
+        fs::write(
+            cluster.config(node),
+            [option, config.trim_start_matches(option)].concat(),
+        )
+        .unwrap();
+        recording.wait_for_progress().await;
+        cluster.start_node(node, crate::program().as_ref());
+        until_all(&cluster, "connects to both others", is_connected).await;
+        recording.wait_for_progress().await;
+    }
+    // A probe that was lost with a connection is repeated within 256 proposals.
+    for _ in 0..4 {
+        recording.wait_for_progress().await;
+    }
+    for client in clients {
+        client.abort();
+        assert!(client.await.unwrap_err().is_cancelled());
+    }
+    cluster.stop_node(1);
+    assert!(has_round_0(1));
+    let history = recording.history.lock().unwrap().clone().finish();
+    linearizable::check(&history).unwrap();
+    linearizable::check_versions(&history).unwrap();
 }
 
 /// The lower ID dials. With node 2 first, each release dials the other.
