@@ -109,7 +109,7 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             for nodes in NODES {
                 let Ok(rows) = &mut self.0 else { return };
-                match row::<A, L>(nodes) {
+                match row::<A, L>(A::NAME, nodes, &A::Options::default()) {
                     Ok(row) => rows.push(row),
                     Err(error) => self.0 = Err(error),
                 }
@@ -121,23 +121,49 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
     each.0
 }
 
-fn row<A: Algorithm, L: Load<A>>(nodes: u16) -> Result<Row, String> {
-    let options = A::Options::default();
+fn row<A: Algorithm, L: Load<A>>(
+    algorithm: &'static str,
+    nodes: u16,
+    options: &A::Options,
+) -> Result<Row, String> {
     Ok(Row {
-        algorithm: A::NAME,
+        algorithm,
         nodes,
-        cost: of::<A, L>(nodes, &options)?,
-        survived: crashes::survived::<A>(nodes, &options)?,
+        cost: of::<A, L>(nodes, options)?,
+        survived: crashes::survived::<A>(nodes, options)?,
     })
 }
 
+/// The rows of a Paxos node that writes a key again with `sticky=on`. None if `R` has no Paxos.
+fn sticky_rows<R: Registry>() -> Result<Vec<Row>, String> {
+    struct Sticky(Result<Vec<Row>, String>);
+    impl Visitor for Sticky {
+        fn visit<A: Runnable, L: Load<A>>(&mut self) {
+            let mut options = A::Options::default();
+            if consensus_core::options::apply::<A>(&mut options, [("sticky", "on")]).is_ok() {
+                let row = |nodes| row::<A, L>("paxos:sticky=on, repeated write", nodes, &options);
+                self.0 = NODES.into_iter().map(row).collect();
+            }
+        }
+    }
+    let mut sticky = Sticky(Ok(Vec::new()));
+    R::named(paxos::Paxos::NAME, &mut sticky);
+    sticky.0
+}
+
 /// Renders the sheet as a Markdown table with figures for 3, 5 and 7 nodes. It has one row per
-/// algorithm, and one for two-phase commit over [`shards`].
+/// algorithm, one for sticky Paxos, and one for two-phase commit over [`shards`].
 ///
 /// # Errors
 /// As [`of`].
 pub fn markdown<R: Registry>() -> Result<String, String> {
     let mut rows = sheet::<R>()?;
+    if let Some(last) = rows
+        .iter()
+        .rposition(|row| row.algorithm == paxos::Paxos::NAME)
+    {
+        rows.splice(last + 1..last + 1, sticky_rows::<R>()?);
+    }
     if R::names().contains(&TwoPhase::NAME) {
         for nodes in NODES {
             rows.push(shards::sheet_row(nodes)?);

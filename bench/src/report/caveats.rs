@@ -30,8 +30,8 @@ impl Run {
         }
         if self.cold_key_share() >= MANY_COLD_KEYS {
             self.verdict.reasons.push(
-                "cold keys: many writes needed an extra round trip to read the key's version; use a \
-                 longer --warmup or fewer --keys"
+                "cold keys: many writes needed an extra round trip to read the key's version; use \
+                 fewer --keys"
                     .to_owned(),
             );
         }
@@ -47,7 +47,7 @@ impl Run {
         self.aborted as f64 / self.attempts() as f64
     }
 
-    /// The expected share of the measured writes of Paxos whose key the node had not cached, computed
+    /// The expected share of the measured writes of Paxos whose key the node had evicted, computed
     /// from the key distribution and the number of operations. Zero for other algorithms.
     pub(super) fn cold_key_share(&self) -> f64 {
         if self.algorithm != "paxos" || self.operations == 0 || self.read_ratio >= 1.0 {
@@ -65,11 +65,17 @@ impl Run {
             // Every key is written before a run with reads.
             return evicted;
         }
-        let first_uses = buckets.iter().map(|bucket| {
-            let unused_after = |operations: f64| (1.0 - bucket.probability).powf(operations);
-            bucket.keys * (unused_after(warmup) - unused_after(warmup + measured))
-        });
-        evicted.max(first_uses.sum::<f64>() / measured).min(1.0)
+        // The first write of a key needs no read, and nothing is evicted until the cache is full.
+        let keys_used = |operations: f64| -> f64 {
+            let used =
+                |bucket: &Bucket| bucket.keys * (1.0 - (1.0 - bucket.probability).powf(operations));
+            buckets.iter().map(used).sum()
+        };
+        let (before, after) = (keys_used(warmup), keys_used(warmup + measured));
+        match after > CACHED_KEYS {
+            true => (evicted - (after - before) / measured).max(0.0),
+            false => 0.0,
+        }
     }
 }
 

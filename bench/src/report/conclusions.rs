@@ -180,7 +180,7 @@ fn cold_keys(groups: &[Group<'_>]) -> Option<String> {
     let (group, share, _) = worst(groups, Run::cold_key_share, MANY_COLD_KEYS)?;
     Some(format!(
         "{} pays an extra round trip for a cold key, whose version it must read before it writes: an \
-         estimated {} of its writes. A longer --warmup or fewer --keys reduces that share.",
+         estimated {} of its writes. Fewer --keys reduce that share.",
         name(groups, group),
         percent(share)
     ))

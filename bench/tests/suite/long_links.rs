@@ -80,8 +80,7 @@ async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
 
 #[tokio::test(start_paused = true)]
 async fn paxos_serves_on_links_of_any_length() {
-    // The first write of a key reads it first.
-    serves_on_links_of_any_length::<paxos::Paxos>(3).await;
+    serves_on_links_of_any_length::<paxos::Paxos>(2).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@
 //!
 //! | operation | latency |
 //! |---|---|
-//! | Paxos, write of a key that the node has cached | c(nearest) + 2 Q(nearest) |
+//! | Paxos, write of a key that is new or cached | c(nearest) + 2 Q(nearest) |
 //! | Paxos, read | c(nearest) + Q(nearest) |
 //! | log, write or read at the leader | c(leader) + Q(leader) |
 //! | log, lease read | c(leader) |
@@ -57,9 +57,11 @@ pub(super) fn best_leader(plan: &Plan) -> Option<BestLeader> {
 
 fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Prediction> {
     let option = |name: &str| plan.options.get(name).map(String::as_str);
-    // A thrifty proposer does not choose its quorum by distance.
-    let is_covered =
-        plan.groups == 1 && plan.faults.faults.is_empty() && option("thrifty").is_none();
+    // A thrifty proposer does not choose its quorum by distance, and the phases of a sticky one
+    // depend on which node wrote the key last.
+    let is_covered = plan.groups == 1
+        && plan.faults.faults.is_empty()
+        && option("thrifty").or(option("sticky")).is_none();
     if !is_covered || site.round_trip_max().is_zero() || !plan.is_local() {
         return None;
     }

@@ -26,7 +26,8 @@ pub(super) struct Question {
 /// Three-phase commit runs in quorum mode, the only one that is safe on a real network.
 const ALL_FIVE: &str = "paxos,multipaxos,raft,twophase,threephase:mode=quorum";
 /// Every node may coordinate.
-const CONTENDERS: &str = "paxos,paxos:backoff=none,multipaxos,raft,twophase:coordinator=any,\
+const CONTENDERS: &str = "paxos,paxos:backoff=exponential,paxos:backoff=none,multipaxos,raft,\
+                          twophase:coordinator=any,\
                           twophase:coordinator=any+locks=wait_die,\
                           twophase:backoff=none+coordinator=any,\
                           threephase:coordinator=any+mode=quorum";
@@ -61,8 +62,8 @@ pub(super) const QUESTIONS: [Question; 7] = [
         title: "Commit latency",
         text: "How long does a single client wait for a write, and for a read, on three otherwise \
                idle nodes? Transactions only write.",
-        variants: "paxos,multipaxos,multipaxos:reads=lease,raft,raft:reads=lease,twophase,\
-                   threephase:mode=quorum",
+        variants: "paxos,paxos:sticky=on,multipaxos,multipaxos:reads=lease,raft,raft:reads=lease,\
+                   twophase,threephase:mode=quorum",
         flags: "--clients 1 --keys 1000 --read-ratio 0.5",
         warmup_s: 0.25,
         duration_s: 0.5,
@@ -73,8 +74,8 @@ pub(super) const QUESTIONS: [Question; 7] = [
         name: "contention",
         title: "Contention",
         text: "Eight clients write the same key, through 1 to 8 of nine nodes. Which algorithms keep \
-               making progress? Lost ballots and aborted transactions back off, except with \
-               backoff=none.",
+               making progress? Paxos proposers take turns and aborted transactions back off, \
+               unless the option backoff says otherwise.",
         variants: CONTENDERS,
         flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8",
         warmup_s: 0.5,

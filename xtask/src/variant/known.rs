@@ -21,7 +21,10 @@ fn reset_conflicting(options: &Options, to: &mut dyn Any) {
         if resets_quorums {
             (to.phase1, to.phase2) = (None, None);
         }
-        if options.keys().any(|name| name.starts_with("backoff_")) {
+        if options
+            .keys()
+            .any(|name| name.starts_with("backoff_") || name == "sticky")
+        {
             // These refine the default policy unless `backoff` names another, never a drawn one.
             to.backoff = paxos::Options::default().backoff;
         }

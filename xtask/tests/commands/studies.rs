@@ -123,7 +123,7 @@ fn a_study_writes_one_page_and_its_json() {
     let runs = study["studies"][0]["report"]["runs"]
         .as_array()
         .expect("a list");
-    assert_eq!(runs.len(), 7);
+    assert_eq!(runs.len(), 8);
     // A busy machine may complete nothing in so short a run, which is a failure.
     let all_measured = runs.iter().all(|run| run["operations"].as_u64() > Some(0));
     assert_eq!(

@@ -208,8 +208,8 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
         read_ratio,
         ..run("paxos", 1_000.0)
     };
-    // 2,000 writes of warm-up and 8,000 measured: 10,000 × (e^-0.2 − e^-1) / 8,000 = 56 %.
-    let cold = report([paxos(10_000, 0.0)]);
+    // The cache holds about 65,536 of the keys.
+    let cold = report([with(paxos(150_000, 0.0), |run| run.preloaded = true)]);
     assert_concludes(
         &cold,
         &["extra round trip for a cold key", "estimated 56 %"],
@@ -218,6 +218,8 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
     for warm in [
         preloaded,
         paxos(100, 0.0),
+        // First writes need no read.
+        paxos(1_000_000, 0.0),
         paxos(10_000, 0.5),
         run("raft", 1.0),
     ] {
