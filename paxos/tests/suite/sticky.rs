@@ -188,7 +188,7 @@ fn without_the_option_proposers_take_turns_and_never_use_round_0() {
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::run_hosted;
+    use consensus_core::sim::{RunOptions, simulate};
     use paxos::StickyBug;
 
     #[test]
@@ -215,7 +215,10 @@ mod planted {
         let adjust = |options: &mut Options| options.backoff = Backoff::STICKY;
         for (index, plant) in plants.into_iter().enumerate() {
             let found = (0..500).find_map(|seed| {
-                let outcome = run_hosted(seed, &Settings::default(), &adjust, plant, None, None);
+                let options = RunOptions::<Paxos>::default()
+                    .with_adjustment(adjust)
+                    .with_preparation(plant);
+                let outcome = simulate(seed, options).outcome;
                 Some((seed, outcome.violation?.property))
             });
             println!("bug {index}: {found:?}");
