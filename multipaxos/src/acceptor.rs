@@ -31,6 +31,8 @@ impl MultiPaxos {
             effects.send(from, Message::Reject { ballot, promised });
             return false;
         }
+        // This node missed the leader's phase 1. It promises now, so that a delayed accept of a
+        // lower ballot cannot replace the values that it is about to accept.
         if ballot > self.promised {
             self.promise(ballot, effects);
         }
@@ -78,6 +80,7 @@ impl MultiPaxos {
             return;
         };
         let (first, last) = (rest.first(), rest.last());
+        // A leader proposes one value per slot, so the same ballot implies the same value.
         if self.slots.accepted_through(first, last, ballot) == last {
             return;
         }
@@ -157,6 +160,7 @@ impl MultiPaxos {
                 first,
                 last,
             };
+            // The persistence gate holds this message until the acceptances are durable.
             effects.send(ballot.node, message);
         }
         self.verify_chosen();

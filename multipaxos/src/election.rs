@@ -39,6 +39,8 @@ impl MultiPaxos {
         self.promised = ballot;
         self.grant = None;
         self.leader_chosen = Index::ZERO;
+        // A pending acknowledgement belongs to the old ballot. Sent under the new one, it would
+        // count as an acceptance of values that this node has never seen.
         self.acknowledge = None;
         self.become_follower(effects);
         let lsn = effects.persist(Record::Promised { ballot });
@@ -172,11 +174,14 @@ impl MultiPaxos {
 
     /// The entries accepted after `after`, as many as one message may carry.
     fn page(&mut self, after: Index) -> Result<Page, Unavailable> {
+        // Omitting trimmed slots would make them look empty, and the candidate could then fill
+        // chosen slots with no-ops.
         if after < self.slots.base() {
             return Err(Unavailable::Trimmed);
         }
         let mut accepted = Vec::new();
         let (mut room, mut through) = (self.config.options.append_bytes_max, after);
+        // The first run is included even if it exceeds the budget, so that paging makes progress.
         while let Some((ballot, Some(run))) = self.slots.read_after(through, room)
             && (accepted.is_empty() || run.payload_bytes() <= room)
         {
@@ -256,6 +261,8 @@ impl MultiPaxos {
         if matches!(self.role, Role::Leader(_)) {
             return self.count_votes();
         }
+        // Slots that the acceptor knows to be chosen need no phase 2. They may contain a membership
+        // change, which changes the voters whose promises are needed.
         let known = page.chosen;
         for (_, run) in page.accepted {
             self.learn(run, known, effects);
@@ -331,6 +338,7 @@ impl MultiPaxos {
         let mut merged = self.chosen.max(promises.own_merged.unwrap_or_default());
         while let Some((ballot, run)) = self.slots.read_after(merged, usize::MAX) {
             let Some(run) = run else {
+                // The run is evicted. Resume from here once it has been read back.
                 *promises.own_merged = Some(merged);
                 return;
             };

@@ -173,6 +173,8 @@ impl MultiPaxos {
         if all <= last {
             leader.promises.recovered(all);
         }
+        // Every phase 1 quorum intersects every phase 2 quorum. If no promise reports a slot, no
+        // lower ballot can have chosen a value for it, so a no-op is safe.
         let mut next = first;
         let mut recovered = Vec::new();
         for run in told {
@@ -314,6 +316,8 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
+        // Recovered values come first. They may be chosen already, so new commands must not take
+        // their slots.
         if leader.promises.highest.last() > leader.last {
             return self.recover_slots(effects);
         }
@@ -401,6 +405,7 @@ impl MultiPaxos {
             return;
         }
         let size = self.group.next().quorums.phase2_size();
+        // These voters decide only the slots up to the next membership change.
         let reached = leader.accepted_by(size).min(self.group.next_through());
         if reached <= self.chosen {
             // Reads may have been waiting for promises that have now arrived.
@@ -446,6 +451,8 @@ impl MultiPaxos {
                     run,
                     chosen,
                 };
+                // An accept depends on the leader's durable promise, not on its own acceptance,
+                // which counts toward the quorum only after its sync.
                 if options.parallel_write {
                     effects.send_early(window.peer, message, Early::Authority(authority));
                 } else {

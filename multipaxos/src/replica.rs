@@ -207,6 +207,8 @@ impl MultiPaxos {
         }
         self.discard_stale_promises(None);
         self.flush_acceptor(effects);
+        // Fetch the next part only after progress, so that a duplicate response does not start a
+        // second chain of fetches.
         if self.chosen > before && chosen > self.chosen {
             self.fetch(from, chosen, effects);
         }
@@ -223,6 +225,7 @@ impl MultiPaxos {
         let Some(run) = run.cut(next..known.next()) else {
             return;
         };
+        // Record the chosen prefix first, so that recovery finds no gap before the learned run.
         if self.chosen_recorded < self.chosen {
             self.record_chosen(effects);
         }

@@ -49,7 +49,11 @@ impl Raft {
         if !core::mem::take(&mut leader.match_advanced) {
             return;
         }
+        // The leader counts only its durable entries, like any other voter. It sends entries before
+        // it has written them, so the followers alone may form the quorum.
         let reached = reached(voters, (node, leader.persisted_index), &leader.progress);
+        // An entry of an older term can be overwritten even if a quorum stores it: a node whose
+        // last entry has a later term could still be elected without it.
         let own = self.log.epoch(reached).map(|epoch| epoch.round()) == Some(term);
         if reached <= self.commit || !(own || planted!(self.config, CountsOldTerms)) {
             return;
@@ -60,6 +64,8 @@ impl Raft {
         });
         leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
         leader.committed_bytes += bytes;
+        // The term's first commit also commits every inherited entry. Only from then on is the
+        // commit index a safe read index.
         let first = self.commit < reached && !leader.reads.may_serve();
         self.commit = reached;
         if first {
@@ -93,6 +99,7 @@ impl Raft {
             );
         if self.commit.0 - self.commit_recorded.0 >= 4096 {
             self.commit_recorded = self.commit;
+            // Losing this record is harmless, because the commit index can be learned again.
             effects.persist_lazily(Record::Commit { index: self.commit });
         }
     }

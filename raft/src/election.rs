@@ -152,6 +152,7 @@ impl Raft {
             self.vote,
         );
         if term > self.term {
+            // A match with the previous leader's log says nothing about the next leader's.
             self.verified = Index::ZERO;
             self.leader_commit = Index::ZERO;
             self.ack = false;
@@ -320,6 +321,7 @@ impl Raft {
         let up_to_date = (last_term, last) >= own && self.is_admitted();
         self.note_outranked_candidate(last_term);
         if pre {
+            // A pre-vote is not recorded, so several candidates may get one for the same term.
             let free = term > self.term && term < Self::TERM_LIMIT;
             if free && up_to_date && !self.ignores_candidates() {
                 effects.send(
@@ -338,6 +340,8 @@ impl Raft {
         if self.ignores_candidates() && !transfer {
             return;
         }
+        // One vote per term. The same candidate may get it again, because the first response may
+        // have been lost.
         let free = self.vote.is_none_or(|vote| vote == from) && self.leader.is_none();
         if !(free && up_to_date) {
             return self.reject_vote(from, pre, effects);
@@ -370,6 +374,7 @@ impl Raft {
         if !granted {
             return;
         }
+        // A pre-vote is for the term that this node would start, not for its current one.
         let expected = if pre {
             self.term.saturating_add(1)
         } else {
@@ -454,6 +459,7 @@ impl Raft {
             progress,
             proposed: Vec::new(),
             unsynced: Unsynced::new(effects.durable()),
+            // The vote is durable, and so are the entries that were written before it.
             persisted_index: last,
             match_advanced: false,
             uncommitted_bytes: 0,

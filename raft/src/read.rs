@@ -81,6 +81,8 @@ impl Reads {
     pub(crate) fn begin_round(&mut self, now: Time, lease: bool) -> u64 {
         self.round += 1;
         for read in &mut self.waiting {
+            // A round that began before the read cannot confirm it: another leader may have been
+            // elected, and committed a write, in between.
             read.round.get_or_insert(self.round);
         }
         if lease && !self.lease_void {
@@ -116,6 +118,8 @@ impl Reads {
         while let Some((begun, at)) = self.begun.front().copied()
             && begun <= round
         {
+            // Measure the lease from the start of the round. Each follower restarted its election
+            // timeout later than that, so the lease expires first.
             self.confirmed = Some(at);
             self.begun.pop_front();
         }
@@ -256,6 +260,7 @@ impl Raft {
         };
         let (accepts_quiescence, round) = (rest::is_acceptance(round), rest::number(round));
         progress.active = true;
+        // Responses may be reordered, and a faulty peer must not confirm a future round.
         progress.round = progress.round.max(round.min(leader.reads.round));
         self.confirm_rounds(effects);
         self.on_quiesce_response(now, (from, round, accepts_quiescence), effects);

@@ -48,7 +48,9 @@ impl Raft {
             return self.reject(token, Reason::NotLeader { hint: None }, effects);
         }
         let bytes = commands.payload_bytes();
+        // With nothing uncommitted, accept a proposal of any size, or it could never succeed.
         let full = leader.uncommitted_bytes > 0 && leader.uncommitted_bytes + bytes > bound;
+        // During a transfer the log must stop growing, so that the target can catch up.
         if leader.transfer.is_some() || full {
             return self.reject(token, Reason::Busy, effects);
         }
@@ -160,6 +162,7 @@ impl Raft {
                     // The entries are being read back, and another flush follows.
                     break;
                 };
+                // Pipelining: count the run as in flight, and continue without its acknowledgement.
                 progress.sent(run.last(), run.payload_bytes());
                 let message = Message::Append { term, run, commit };
                 if early {
@@ -212,6 +215,8 @@ impl Raft {
         let Some(progress) = leader.progress.iter_mut().find(|p| p.peer == from) else {
             return;
         };
+        // Terms never decrease along a log, so the follower has no term above `hint_term` up to its
+        // hint. Skip the local entries with such a term: none of them can match.
         let (hint, _) = self.log.latest_at_most(hint, Epoch::of_term(hint_term));
         progress.on_rejected(asked, hint, self.members.voters().contains(from));
     }
@@ -375,6 +380,8 @@ impl Raft {
         }
         // Consistency check: the entry before the run must have the same term in both logs.
         if self.log.epoch(before) != Some(run.previous()) {
+            // The leader's earlier entries have at most the term `run.previous()`. The hint
+            // therefore skips all local entries with a later term.
             let (hint, epoch) = self.log.latest_at_most(before, run.previous());
             let (term, hint_term) = (self.term, epoch.round());
             effects.send(
@@ -388,6 +395,8 @@ impl Raft {
             );
             return;
         }
+        // The check proves a match only up to the end of this run. Later local entries may be from
+        // a deposed leader, so they are neither acknowledged nor committed.
         self.verified = self.verified.max(run.last());
         self.leader_commit = self.leader_commit.max(commit);
         self.ack = true;
@@ -425,6 +434,7 @@ impl Raft {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }
         self.marks.appended(lsn, rest.first(), rest.payload_bytes());
+        // A membership takes effect when it is appended, so truncating its entry reverts it.
         self.truncate_members(rest.first(), effects);
         self.log.truncate(rest.first().previous());
         if rest.kind() == EntryKind::Membership {
@@ -498,6 +508,7 @@ impl Raft {
                 term: self.term,
                 matched: self.verified,
             };
+            // The persistence gate holds the acknowledgement until the entries are durable.
             effects.send(leader, message);
         }
         // Never commit beyond the index verified against the current leader: later entries may be

@@ -200,6 +200,8 @@ impl Raft {
             manifest: manifest.clone(),
         });
         self.marks.snapshot(lsn);
+        // If the log contains the snapshot's last entry, keep the entries after it. This node may
+        // have acknowledged them, and the leader may have counted that toward a commit.
         if self.log.epoch(manifest.index) == Some(manifest.epoch) {
             self.log.compact(manifest.index);
         } else {

@@ -55,6 +55,7 @@ pub(super) fn scan(bytes: &[u8], written: usize, header: &SegmentHeader, seed: u
         stop: None,
         garbage: 0,
     };
+    // Segments are preallocated, so the file's length does not show where the log ends.
     let used = used(&bytes[..written.min(bytes.len())]) as u64;
     while scan.end < used {
         match next(bytes, &scan, seed) {
@@ -113,6 +114,8 @@ fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used: u64
             offset += SECTOR;
             continue;
         };
+        // The invalid group has the number `scan.sequence + 1`. The writer starts a later group
+        // only after it has synced that one.
         stop.sealed |= header.sequence > scan.sequence + 1;
         note(bytes, offset, &header, &mut stop.known);
         offset = align(offset + header.length);
