@@ -345,6 +345,10 @@ impl MultiPaxos {
             promises.highest.put_higher(ballot, &run);
             merged = run.last();
         }
+        assert_eq!(
+            self.promised.node, node,
+            "a node leads only under its own ballot"
+        );
         let none = Promises::new(self.chosen, Ballot::ZERO);
         let promises = core::mem::replace(promises, Box::new(none));
         let leader = Leader::new(promises, self.chosen, effects.durable());

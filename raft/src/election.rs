@@ -450,6 +450,11 @@ impl Raft {
             self.term
         );
         let last = self.log.last();
+        assert_eq!(
+            self.vote,
+            Some(self.config.node),
+            "election safety: a leader has voted for itself"
+        );
         let progress = self
             .peers()
             .into_iter()

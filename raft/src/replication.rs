@@ -67,6 +67,10 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
+        assert!(
+            run.epoch() == Epoch::of_term(self.term),
+            "log matching: a leader creates entries only in its own term"
+        );
         leader.rest.busy();
         let lsn = effects.persist(Record::Append { run: run.clone() });
         self.marks.appended(lsn, run.first(), run.payload_bytes());
