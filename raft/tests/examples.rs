@@ -249,7 +249,8 @@ fn break_off(at: SocketAddr, text: &str) {
     let _ = stream.read_to_end(&mut Vec::new());
 }
 
-/// One request on a connection of its own: status and body. None while no server listens there.
+/// Sends one request on a new connection. Returns the status and body, or `None` if no server is
+/// listening.
 fn request(at: SocketAddr, method: &str, body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(at).ok()?;
     let length = body.len();

@@ -340,8 +340,8 @@ mod tests {
     use super::*;
     use crate::{Boot, contract::atomic_commit::Transaction};
 
-    /// Checks one client's transfers over two nodes. `told` lists the reported outcomes, and `hold`
-    /// the transfers that each node applied.
+    /// Checks one client's transfers over two nodes, given the reported outcomes and the transfers
+    /// that each node applied.
     fn judged(told: &[bool], hold: &[(u16, &[usize])]) -> Result<(), &'static str> {
         let nodes = [NodeId(1), NodeId(2)];
         let mut chance = Chance::new(1, 1);

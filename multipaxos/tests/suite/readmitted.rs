@@ -243,7 +243,7 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     cluster.start(3, Vec::new());
     change(&mut cluster, 2, vec![MemberChange::AddLearner(member(3))]);
     assert_eq!(cluster.told(3), cluster.told(2));
-    // A node that hears its leader does not ask a removed node that still runs.
+    // A node with a responsive leader sends no heartbeats to a removed node that is still running.
     cluster.sent.clear();
     for node in [2, 3] {
         cluster.receive(9, node, Message::Heartbeat { round: 1 });

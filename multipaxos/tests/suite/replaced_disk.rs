@@ -1,4 +1,4 @@
-//! A voter that is removed, and comes back with another disk.
+//! A voter that is removed, and rejoins with a new disk.
 
 use crate::cluster::{Cluster, member, members};
 use consensus_core::{
@@ -310,7 +310,7 @@ fn a_snapshot_does_not_admit_a_blank_disk() {
     assert_eq!(rejections(&cluster, 1), [lacks.clone(), lacks]);
 }
 
-/// Its snapshot does not say that there were five voters.
+/// The leader's snapshot does not record that there were five voters.
 #[test]
 fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     let mut cluster = with_two_disks_lost();

@@ -139,7 +139,7 @@ mod planted {
             let Some(seeds) = bound(fault) else {
                 continue;
             };
-            // These need many elections, or changes of members.
+            // These bugs need many elections or membership changes.
             let changes = matches!(
                 fault,
                 PlantedBug::OnePromiseForAll

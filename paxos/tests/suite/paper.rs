@@ -201,8 +201,8 @@ fn px_05_a_duplicate_response_counts_once() {
     assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
 }
 
-/// PX-06: the value of the highest ballot among the promises, in whatever order they come
-/// [Lamport01 §2.2, P2c].
+/// PX-06: the proposer adopts the value of the highest ballot among the promises, in any order of
+/// arrival [Lamport01 §2.2, P2c].
 #[test]
 fn px_06_the_highest_ballot_decides_the_value() {
     let orders = permutations(5);
@@ -469,8 +469,8 @@ fn px_15_extreme_and_foreign_ballots_are_rejected() {
     assert_eq!(c.chosen(2, token), Some(&b"x"[..]));
 }
 
-/// PX-15: when a hostile peer has really used up the rounds, the response says so, and nothing
-/// panics.
+/// PX-15: when a hostile peer has exhausted the rounds, the proposal is rejected with that reason,
+/// and nothing panics.
 #[test]
 fn px_15_exhausted_ballots_cause_a_rejection() {
     let mut c = cluster(3);

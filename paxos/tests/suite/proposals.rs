@@ -100,7 +100,7 @@ fn a_long_proposal_that_needs_a_lost_node_restarts() {
     assert!(c.chosen(1, token).is_some());
 }
 
-/// Attempts are bounded only if the configuration says so.
+/// Attempts are unbounded unless a limit is configured.
 #[test]
 fn a_bounded_proposer_gives_up_as_undecided() {
     let mut c = with(

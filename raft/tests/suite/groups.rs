@@ -31,8 +31,8 @@ struct Machine {
     written: Vec<(GroupId, Lsn)>,
     /// When the machine was last observed.
     at: Time,
-    /// It had crashed by then. A start is not visible before the replica's first batch, which a
-    /// pause may delay.
+    /// Whether the replica had crashed by then. A start is not visible before the replica's first
+    /// batch, which a pause may delay.
     has_crashed: bool,
 }
 

@@ -139,7 +139,7 @@ fn survivors_end_it_whenever_the_coordinator_dies() {
             }
             let told = outcomes(&mut c, &[2, 3]).into_iter().flatten();
             ended.extend(told);
-            // It comes back, asks, and agrees.
+            // Node 1 restarts, inquires, and reaches the same outcome.
             c.crash(1);
             c.settle();
             campaign(&mut c, 1, &[]);
@@ -170,9 +170,9 @@ fn survivors_commit_if_one_of_them_was_ready() {
     }
 }
 
-/// A coordinator whose participant is silent in the second phase still commits \[Skeen81\]: it has
-/// failed, and learns on recovery. It has to ask: a recovered site decides nothing by its own
-/// state.
+/// A coordinator still commits if a participant is silent in the second phase \[Skeen81\]. That
+/// participant has failed, and must inquire on recovery: a recovered site never decides from its
+/// own state.
 #[test]
 fn a_participant_that_failed_ready_or_not_asks_when_it_is_back() {
     for delivered in [false, true] {
@@ -239,8 +239,8 @@ fn a_partition_divides_classic_mode() {
     divided(Mode::Classic);
 }
 
-/// E3PC \[KeidarDolev98\] blocks the minority instead, which reports the nodes it waits for, and ends it
-/// when the others are back.
+/// E3PC \[KeidarDolev98\] blocks the minority instead. The minority reports the nodes that it waits
+/// for, and terminates the transaction when they are reachable again.
 #[test]
 fn a_partition_blocks_the_minority_of_quorum_mode() {
     let mut c = divided(Mode::Quorum);
@@ -313,7 +313,7 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
         c.begin(1, &[1, 2, 3, 4, 5]);
         until_pre_commit(&mut c);
         if steps & 64 > 0 {
-            // Two of them are ready: no quorum.
+            // Only two sites are pre-committed, which is not a quorum.
             c.deliver_to(5);
         }
         c.network.clear();
@@ -328,7 +328,7 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
             }
             c.network.clear();
         }
-        // 2, 3 and 5 find each other.
+        // Nodes 2, 3 and 5 reconnect.
         let apart = [1, 4];
         for candidate in [5, 3, 2] {
             campaign(&mut c, candidate, &apart);

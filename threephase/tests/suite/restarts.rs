@@ -14,8 +14,8 @@ type Cluster = manual_cluster::Cluster<ThreePhase>;
 /// The transaction that these tests use.
 const T: Transaction = first(1);
 
-/// The resource of node 2 is told of the abort, and the coordinator remembers it until that
-/// resource has responded.
+/// The resource of node 2 receives the abort, and the coordinator remembers the transaction until
+/// that resource has responded.
 #[track_caller]
 fn is_acknowledged_when_the_resource_has_responded(c: &mut Cluster) {
     c.expire(1, Timer::Coordinator(T));
@@ -55,7 +55,7 @@ fn an_abort_that_all_have_applied_is_not_delivered_again() {
     assert_eq!(c.outcome(2, T), None);
 }
 
-/// It holds no locks, for however long it cannot reach a quorum.
+/// A read-only participant holds no locks, however long it cannot reach a quorum.
 #[test]
 fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
     let options = Options {
@@ -163,7 +163,8 @@ fn a_participant_that_is_back_is_asked_as_soon_as_at_first() {
     }
 }
 
-/// TH-04: a cut has divided two sites in classic mode. It heals, and before they forget the transaction they compare.
+/// TH-04: a partition has led two sites to different outcomes in classic mode. After it heals, they
+/// compare outcomes before they forget the transaction.
 #[test]
 fn sites_that_were_divided_notice_it_when_they_settle() {
     let mut c = Cluster::new(3, &Options::default());

@@ -32,7 +32,7 @@ fn holds(mode: Mode, seeds: std::ops::Range<u64>, kinds: usize) {
     sum.assert_busy(kinds, 5_000);
 }
 
-/// AC1 to AC5 in a synchronous network whose nodes crash and come back.
+/// AC1 to AC5 in a synchronous network whose nodes crash and restart.
 #[test]
 fn classic_mode_holds_inside_its_assumptions() {
     holds(Mode::Classic, 0..250, 8);
@@ -117,7 +117,7 @@ mod planted {
     use consensus_core::sim::first_violation;
     use threephase::PlantedBug;
 
-    /// How many seeds each may survive, in the mode whose rule it breaks.
+    /// The number of seeds within which each bug must be found, and the mode whose rule it breaks.
     fn bound(fault: PlantedBug) -> (u64, Mode) {
         match fault {
             PlantedBug::VoteBeforeDisk

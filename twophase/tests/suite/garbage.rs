@@ -75,7 +75,7 @@ fn committed_by_hand(truth: Outcome) -> Cluster {
     }
     c.begin(1, &[1, 2, 3]);
     let transaction = commit_by_hand_at_2(&mut c);
-    // By a later transaction the coordinator shows that it has forgotten this one.
+    // A later transaction shows that the coordinator has forgotten this one.
     c.begin(2, &[1, 2, 3]);
     c.settle();
     if truth == Outcome::Abort {
@@ -188,7 +188,7 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
         let before = c.node(2).last().next();
         let state = Bytes::from_static(b"with it");
         c.input(2, Input::Request(Request::Checkpoint { state }));
-        // All but the checkpoint is rewritten, behind it.
+        // All records except the checkpoint are rewritten, so they now follow it.
         c.input(2, Input::Reclaim(before));
         c.crash(2);
         assert_eq!(c.outcome(2, transaction), None, "{truth:?}");
@@ -252,7 +252,7 @@ fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
     c.input(1, Input::Timer(Timer::Votes(transaction)));
     c.settle();
     assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
-    // By the next transaction its coordinator shows that it has forgotten this one, and the record may be
+    // The next transaction shows that the coordinator has forgotten this one, so the record may be
     // dropped.
     c.begin(2, &[2]);
     c.settle();

@@ -9,7 +9,7 @@ use consensus_core::{
 };
 use twophase::{Message, Options, Presumption, Record, Timer};
 
-/// TP-13: its locks are held for as long, so operators must see it.
+/// TP-13: the transaction holds its locks while it waits, so operators must be able to see it.
 #[test]
 fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     let mut c = cluster(3, &each(Presumption::Abort));
@@ -70,8 +70,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     );
 }
 
-/// TP-18: a timer that fires although the last yes has come is ignored, and so is the yes that comes
-/// after it.
+/// TP-18: a timeout after the last yes vote is ignored, and so is a yes vote after the timeout.
 #[test]
 fn tp18_a_timeout_and_the_last_yes_race_in_both_orders() {
     for presumption in ALL {

@@ -47,7 +47,7 @@ pub(super) struct State {
     unsettled: Vec<Transaction>,
     says: Vec<Request>,
     waker: Option<Waker>,
-    /// Which events wait.
+    /// Selects the events to hold back.
     holds: Option<fn(&Event) -> bool>,
     pub(super) held: Vec<Event>,
 }
@@ -102,7 +102,7 @@ impl Names {
         self.0.lock().expect("no test panics with it")
     }
 
-    /// These events wait from now on.
+    /// Holds back matching events from now on.
     pub(super) fn hold(&self, which: fn(&Event) -> bool) {
         self.state().holds = Some(which);
     }
@@ -195,7 +195,7 @@ impl Nodes {
         self.dir.client().expect("its certificate is there")
     }
 
-    /// Waits until the counters of a node are as they should be.
+    /// Waits until a node's counters satisfy the condition.
     async fn counts(&self, node: NodeId, what: &str, is_so: impl Fn(&Counts) -> bool) {
         let running = &self.running[&node];
         until(what, || is_so(&running.counts())).await;
@@ -224,7 +224,7 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
     else {
         panic!("{aborted:?}");
     };
-    // The participants may not have heard yet that the first is committed.
+    // The participants may not have learned yet that the first transaction is committed.
     assert!(reason == MADE_BEFORE || reason == IN_FLIGHT, "{reason:?}");
     let outcome = transactions.outcome(transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
@@ -275,8 +275,8 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
     }
 }
 
-/// It is decided, so nothing is in doubt. Without these counters, operators hear of it when all new
-/// transactions are rejected.
+/// The transaction is decided, so nothing is in doubt. Without these counters, operators would
+/// notice only when all new transactions are rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_that_is_not_applied_is_counted() {
     let nodes = Nodes::start().await;
@@ -313,7 +313,7 @@ async fn a_wrong_decision_of_an_operator_is_listed_until_it_is_settled_once_more
     wrong_decision(true).await;
 }
 
-/// Node 2 commits as its operator says, and the other participant votes no.
+/// Node 2 commits by a heuristic decision, and the other participant votes no.
 async fn wrong_decision(settles_again: bool) {
     let nodes = Nodes::start().await;
     let transactions = nodes.client().transactions(COORDINATOR);
@@ -341,7 +341,7 @@ async fn wrong_decision(settles_again: bool) {
 
     let is_wrong = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;
     nodes.counts(ONE, "the damage counts", is_wrong).await;
-    // As after a lost response.
+    // Retry, as a client would after a lost response.
     let repeated = transactions.settle(ONE, transaction, Outcome::Commit);
     assert_eq!(repeated.await, Ok(()));
     let listed = transactions.in_doubt(ONE).await;

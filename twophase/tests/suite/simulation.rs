@@ -17,7 +17,8 @@ mod planted {
     use consensus_core::sim::first_violation;
     use twophase::{Options, PlantedBug, Presumption};
 
-    /// How many seeds each planted bug may survive, and under which presumption it shows.
+    /// The number of seeds within which each planted bug must be found, and the presumption that
+    /// exposes it.
     fn bound(fault: PlantedBug) -> (u64, Option<Presumption>) {
         match fault {
             PlantedBug::VoteBeforeDisk

@@ -13,7 +13,7 @@ fn unresolved(c: &mut Cluster, node: u16) -> Unresolved {
     unresolved.expect("it may have some")
 }
 
-/// Its only participant decides, and responds when its resource has applied the outcome.
+/// The sole participant decides, and responds when its resource has applied the outcome.
 #[test]
 fn a_transaction_with_one_participant_that_does_not_respond_is_reported_too() {
     let mut c = cluster(2, &Options::default());

@@ -77,7 +77,8 @@ fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
     }
 }
 
-/// It inquires before it announces its restart. Work for its former incarnation would be aborted.
+/// The participant inquires before it announces its restart. Work addressed to its former
+/// incarnation would be aborted.
 #[test]
 fn a_restarted_participant_is_not_taken_for_its_former_incarnation() {
     let mut c = cluster(3, &Options::default());
@@ -111,8 +112,8 @@ fn a_participant_asks_again_as_soon_as_its_coordinator_greets_it() {
     assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
-/// It announces the restart when it starts, before it is connected. Without another transaction,
-/// nothing else follows from it.
+/// The coordinator announces its restart at startup, before it is connected, and sends nothing else
+/// until the next transaction.
 #[test]
 fn a_participant_asks_again_as_soon_as_its_coordinator_has_restarted() {
     let mut c = cluster(3, &Options::default());
@@ -153,8 +154,8 @@ fn a_participant_asks_again_at_the_first_greeting_after_each_outage() {
     }
 }
 
-/// Under presumed commit, a participant without room that had said no, and forgotten it, could say yes later, when the
-/// coordinator had forgotten the abort.
+/// Under presumed commit, a full participant that voted no and forgot its vote could vote yes
+/// later, after the coordinator has forgotten the abort.
 #[test]
 fn a_full_participant_sends_no_vote_that_it_would_forget() {
     let options = Options {
@@ -185,8 +186,8 @@ fn a_full_participant_sends_no_vote_that_it_would_forget() {
     c.settle();
 }
 
-/// A participant of the first release votes no because it has restarted or has no room, and remembers nothing of that.
-/// Asked once more, it votes yes, and inquires.
+/// A participant of release 0.1.0 votes no because it has restarted or is full, and does not record
+/// the vote. After a retransmission, it votes yes and inquires.
 #[test]
 fn a_no_that_its_participant_forgets_is_never_presumed_committed() {
     for (reason, boot) in [("restarted", 2), ("busy", 1)] {
@@ -255,8 +256,8 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
     }
 }
 
-/// Its coordinator is back: the participant in doubt, and everybody who waits for its locks, need not wait for the next
-/// inquiry.
+/// Once the coordinator has restarted, neither the in-doubt participant nor the transactions that
+/// wait for its locks have to wait for the next inquiry.
 #[test]
 fn a_coordinator_that_is_back_ends_doubts_immediately() {
     let mut c = cluster(3, &Options::default());
@@ -268,7 +269,7 @@ fn a_coordinator_that_is_back_ends_doubts_immediately() {
     assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
-/// An inquiry says nothing about the incarnation that asks.
+/// An inquiry does not identify the sender's incarnation.
 #[test]
 fn a_participant_that_inquired_is_not_taken_for_an_older_one() {
     let mut c = cluster(3, &Options::default());

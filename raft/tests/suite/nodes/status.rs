@@ -176,7 +176,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     drop(disks);
 }
 
-/// Backpressure is a rejection after which the caller can wait for room.
+/// Backpressure is a rejection after which the caller can wait for capacity.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_queue_is_rejected_and_has_room_again() {
     let group = Group::new();

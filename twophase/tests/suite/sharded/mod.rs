@@ -35,7 +35,7 @@ fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
     run_with::<Shards>(seed, &Settings::default(), adjust, Some(workload))
 }
 
-/// Or those that the variable `SHARDED_SEEDS` names: `3000`, or `518..519`.
+/// The default seeds. `SHARDED_SEEDS` overrides them, for example with `3000` or `518..519`.
 const SEEDS: Range<u64> = 0..100;
 /// Regression seeds in which a machine waited forever, because it queried only the shard's previous
 /// host.
@@ -89,7 +89,7 @@ fn shards_read_evicted_entries_back_under_faults() {
     assert!(reads > Some(&100), "{reads:?} reads");
 }
 
-/// One machine after another loses its disk, and comes back with an empty one.
+/// One machine after another loses its disk, and rejoins with an empty one.
 #[test]
 fn machines_may_be_readmitted_under_faults() {
     let settings = Settings {
@@ -148,7 +148,7 @@ fn dies_after(
     let died = cluster.world.now();
     cluster.world.crash(victim, Some(keep));
     if victim == 0 && !cluster.answers.contains_key(&moved) {
-        // The machine that the client has called is gone: it repeats the call elsewhere.
+        // The machine that the client called has crashed, so the client retries on another.
         moved = cluster.call(1, 2, &transfer);
     }
     let limit = died + Duration::from_secs(5);
@@ -166,7 +166,7 @@ fn dies_after(
         if hosts.len() == 3 {
             if elected.is_none() {
                 elected = Some(cluster.world.now());
-                // While shards may be in doubt.
+                // Read while shards may still be in doubt.
                 early = Some(cluster.call(survivor, 3, &read));
             }
             if !in_doubt.any(|transaction| interrupted.contains(transaction)) {
@@ -279,7 +279,7 @@ mod planted {
         });
     }
 
-    /// The commit leaves before the first shard's log has it: its next leader aborts.
+    /// The commit is sent before the first shard's log has it, so that shard's next leader aborts.
     #[test]
     fn a_lost_decision_is_found() {
         is_found("decision", &|options| {

@@ -115,7 +115,7 @@ fn no_shard_is_handed_to_a_machine_that_is_down() {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         cluster.world.crash(down, None);
         for place in [0, 3 - down] {
-            // Until the leaders know that it is down.
+            // Wait until the leaders know that the machine is down.
             cluster.pass(Duration::from_secs(5));
             let handed = Input::Request(Request::HandOver);
             let world = &mut cluster.world;

@@ -158,7 +158,7 @@ fn a_long_transaction_is_soon_asked_again_once() {
     assert_eq!(asks(out.requests).len(), 2);
     let third = gateway.next().expect("it asks again");
     assert!(third > second + AGAIN * 10, "{third}");
-    // Its machine has crashed, and another one has taken the shard over.
+    // The shard's host has crashed, and another machine has taken over.
     let asked = shard_of(b"key", SHARDS);
     gateway.begun(second, NodeId(3 - asked.0), &mut out);
     assert_eq!(asks(out.requests), []);

@@ -41,7 +41,7 @@ fn hosted() -> Hosted {
     hosted
 }
 
-/// Its boot number has restarted, and so have its call numbers.
+/// With a new disk, a machine's boot number and call numbers start again.
 #[test]
 fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
     let mut hosted = hosted();
