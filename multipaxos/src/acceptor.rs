@@ -64,7 +64,7 @@ impl MultiPaxos {
                 ballot,
                 run: run.clone(),
             });
-            self.marks.wrote(lsn, last, run.payload_bytes());
+            self.marks.record_write(lsn, last, run.payload_bytes());
             self.note_write(lsn, run.payload_bytes(), effects);
             self.slots.put_written(ballot, run, lsn);
         } else {
@@ -88,7 +88,7 @@ impl MultiPaxos {
             ballot,
             run: rest.clone(),
         });
-        self.marks.wrote(lsn, last, rest.payload_bytes());
+        self.marks.record_write(lsn, last, rest.payload_bytes());
         self.note_write(lsn, rest.payload_bytes(), effects);
         if self.slots.conflicts_with(&rest) {
             self.overwrite_record = Since::new(lsn, effects.durable());
@@ -141,7 +141,7 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         if self.accepts_leader(from, ballot, effects) && self.may_confirm(from, effects) {
-            let granted = self.grant_asked(now, ballot, lease);
+            let granted = self.grant_if_acceptable(now, ballot, lease);
             let message = Message::Confirmed {
                 ballot,
                 round,
@@ -173,11 +173,12 @@ impl MultiPaxos {
         if self.leader_chosen <= self.chosen {
             return;
         }
-        let (first, known) = (self.chosen.next(), self.leader_chosen);
+        let (first, leader_chosen) = (self.chosen.next(), self.leader_chosen);
         let chosen = if planted!(self.config.options, ChosenUnverified) {
-            self.slots.filled_through(first, known)
+            self.slots.filled_through(first, leader_chosen)
         } else {
-            self.slots.accepted_through(first, known, self.promised)
+            self.slots
+                .accepted_through(first, leader_chosen, self.promised)
         };
         self.advance_to(chosen);
     }

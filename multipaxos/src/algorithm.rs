@@ -138,52 +138,52 @@ impl Algorithm for MultiPaxos {
         }
     }
 
-    fn draw(members: &Members, chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
+    fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
         let count = members.count() as u64;
         let mut options = Options::default();
-        if chance(0..=2) == 0 {
-            let phase2 = chance(1..=count);
+        if rng(0..=2) == 0 {
+            let phase2 = rng(1..=count);
             options.phase2 = usize::try_from(phase2).ok();
-            options.phase1 = usize::try_from(chance(count - phase2 + 1..=count)).ok();
+            options.phase1 = usize::try_from(rng(count - phase2 + 1..=count)).ok();
         }
-        options.heartbeat = Duration::from_millis(chance(20..=100));
-        let shortest = Duration::from_millis(chance(0..=50));
-        options.campaign = shortest..=shortest + Duration::from_millis(chance(20..=200));
-        options.parallel_write = chance(0..=3) > 0;
-        if chance(0..=1) == 0 {
-            options.append_bytes_max = usize::try_from(chance(1..=300)).unwrap_or(300);
+        options.heartbeat = Duration::from_millis(rng(20..=100));
+        let shortest = Duration::from_millis(rng(0..=50));
+        options.campaign = shortest..=shortest + Duration::from_millis(rng(20..=200));
+        options.parallel_write = rng(0..=3) > 0;
+        if rng(0..=1) == 0 {
+            options.append_bytes_max = usize::try_from(rng(1..=300)).unwrap_or(300);
         }
-        if chance(0..=1) == 0 {
-            options.inflight_accepts_max = usize::try_from(chance(1..=4)).unwrap_or(4);
+        if rng(0..=1) == 0 {
+            options.inflight_accepts_max = usize::try_from(rng(1..=4)).unwrap_or(4);
         }
-        if chance(0..=2) > 0 {
-            options.snapshot_bytes = usize::try_from(chance(30..=2_000)).unwrap_or(30);
+        if rng(0..=2) > 0 {
+            options.snapshot_bytes = usize::try_from(rng(30..=2_000)).unwrap_or(30);
         }
-        options.keep_bytes = match chance(0..=1) {
+        options.keep_bytes = match rng(0..=1) {
             0 => 0,
-            _ => usize::try_from(chance(0..=2_000)).unwrap_or(0),
+            _ => usize::try_from(rng(0..=2_000)).unwrap_or(0),
         };
-        if chance(0..=1) == 0 {
-            options.unrest.every = chance(3..=60);
-            options.unrest.voters = chance(0..=2) > 0;
+        if rng(0..=1) == 0 {
+            options.unrest.every = rng(3..=60);
+            options.unrest.voters = rng(0..=2) > 0;
         }
         if options.unrest.voters && options.phase1.is_none() {
-            options.learners = usize::try_from(chance(0..=count / 2)).unwrap_or(0);
+            options.learners = usize::try_from(rng(0..=count / 2)).unwrap_or(0);
         }
         // Thousands of no-ops are slow to simulate and test little.
-        if chance(0..=9) > 0 {
-            options.alpha = chance(2..=40);
+        if rng(0..=9) > 0 {
+            options.alpha = rng(2..=40);
         }
-        if chance(0..=2) == 0 {
+        if rng(0..=2) == 0 {
             // At least two rounds, so that even the slowest clock renews the lease in time.
-            options.lease = Some(options.heartbeat * chance(2..=20) as u32);
+            options.lease = Some(options.heartbeat * rng(2..=20) as u32);
         }
         options
     }
 
     fn draw_for_node(
         cluster: &Options,
-        chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options {
         let mut options = Options {
             unrest: Churn::default(),
@@ -192,15 +192,15 @@ impl Algorithm for MultiPaxos {
             alpha: 2 + cluster.alpha % 30,
             ..cluster.clone()
         };
-        if chance(0..=1) == 0 {
+        if rng(0..=1) == 0 {
             return options;
         }
-        let shortest = Duration::from_millis(chance(0..=50));
-        options.campaign = shortest..=shortest + Duration::from_millis(chance(20..=200));
-        options.parallel_write = chance(0..=3) > 0;
-        options.append_bytes_max = chance(1..=600) as usize;
-        options.keep_bytes = chance(0..=1) as usize * chance(0..=2_000) as usize;
-        options.snapshot_bytes = chance(0..=1) as usize * chance(30..=2_000) as usize;
+        let shortest = Duration::from_millis(rng(0..=50));
+        options.campaign = shortest..=shortest + Duration::from_millis(rng(20..=200));
+        options.parallel_write = rng(0..=3) > 0;
+        options.append_bytes_max = rng(1..=600) as usize;
+        options.keep_bytes = rng(0..=1) as usize * rng(0..=2_000) as usize;
+        options.snapshot_bytes = rng(0..=1) as usize * rng(30..=2_000) as usize;
         options
     }
 
@@ -241,8 +241,8 @@ impl Algorithm for MultiPaxos {
         event.can_wait()
     }
 
-    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
-        later.repeats_decision(delayed)
+    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
+        newer.repeats_decision(delayed)
     }
 
     fn entries(record: &Record) -> Option<&Run> {

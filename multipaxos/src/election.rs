@@ -9,7 +9,7 @@ use crate::{
     leader::Leader,
     message::{Message, Page},
     node::{MultiPaxos, Role},
-    promises::{Promises, Taken},
+    promises::{PageOutcome, Promises},
     record::Record,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -67,11 +67,11 @@ impl MultiPaxos {
         let mut promises = Promises::new(self.chosen, released);
         promises.sync_members(&self.group, node, self.chosen);
         self.role = Role::Candidate(Box::new(promises));
-        self.ask_promises(effects);
+        self.send_prepares(effects);
     }
 
     /// Sends a prepare to each voter whose promise is still incomplete.
-    pub(crate) fn ask_promises(&self, effects: &mut Effects<Self>) {
+    pub(crate) fn send_prepares(&self, effects: &mut Effects<Self>) {
         let promises = match &self.role {
             Role::Follower => return,
             Role::Candidate(promises) => promises,
@@ -79,13 +79,13 @@ impl MultiPaxos {
             Role::Leader(leader) => &leader.promises,
         };
         for (peer, reported) in promises.missing() {
-            if self.group.active().iter().any(|c| c.has(peer)) {
-                self.ask_promise(peer, reported.max(self.chosen), promises.released, effects);
+            if self.group.active().iter().any(|c| c.contains(peer)) {
+                self.send_prepare(peer, reported.max(self.chosen), promises.released, effects);
             }
         }
     }
 
-    fn ask_promise(
+    fn send_prepare(
         &self,
         peer: NodeId,
         after: Index,
@@ -180,14 +180,14 @@ impl MultiPaxos {
             return Err(Unavailable::Trimmed);
         }
         let mut accepted = Vec::new();
-        let (mut room, mut through) = (self.config.options.append_bytes_max, after);
+        let (mut budget, mut through) = (self.config.options.append_bytes_max, after);
         // The first run is included even if it exceeds the budget, so that paging makes progress.
-        while let Some((ballot, Some(run))) = self.slots.read_after(through, room)
-            && (accepted.is_empty() || run.payload_bytes() <= room)
+        while let Some((ballot, Some(run))) = self.slots.read_after(through, budget)
+            && (accepted.is_empty() || run.payload_bytes() <= budget)
         {
-            let part = run.beginning(room);
+            let part = run.beginning(budget);
             let is_whole = part.count() == run.count();
-            room = room.saturating_sub(part.payload_bytes());
+            budget = budget.saturating_sub(part.payload_bytes());
             through = part.last();
             accepted.push((ballot, part));
             if !is_whole {
@@ -221,51 +221,57 @@ impl MultiPaxos {
             page.after = Index::ZERO;
         }
         let (chosen, node) = (self.chosen, self.config.node);
-        let taken = match &mut self.role {
+        let page_result = match &mut self.role {
             Role::Follower => None,
             Role::Candidate(promises) => {
-                let taken = promises.take(from, &page, chosen);
-                if planted!(self.config.options, OnePromiseForAll) && taken.is_some() {
+                let page_result = promises.take(from, &page, chosen);
+                if planted!(self.config.options, OnePromiseForAll) && page_result.is_some() {
                     promises.take_one(&page);
-                } else if taken.is_some() {
+                } else if page_result.is_some() {
                     promises.merge(&page, Index::ZERO, ballot);
                 }
-                taken
+                page_result
             }
             Role::Leader(leader) => {
                 // Merge only the slots whose voters lack a quorum of promises; phase 1 is complete
                 // for the others. If there are no such slots, do not record the promise: it would
                 // count toward the next configuration, although its values were dropped.
-                let unasked = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
-                let Some(first) = self.group.active().iter().find(unasked).map(|c| c.from) else {
+                let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
+                let Some(first) = self
+                    .group
+                    .active()
+                    .iter()
+                    .find(lacks_quorum)
+                    .map(|c| c.from)
+                else {
                     return;
                 };
-                let taken = leader.promises.take(from, &page, chosen);
-                if taken.is_some() {
+                let page_result = leader.promises.take(from, &page, chosen);
+                if page_result.is_some() {
                     let first = first.max(leader.last.next());
                     leader.promises.merge(&page, first, ballot);
                     let reported = leader.promises.highest.last();
                     leader.recovered = leader.recovered.max(reported);
                 }
-                taken
+                page_result
             }
         };
-        match taken {
+        match page_result {
             None => return,
-            Some(Taken::AskAfter(next)) => {
+            Some(PageOutcome::AskAfter(next)) => {
                 // The acceptor has already promised, so no lease needs to be released.
-                self.ask_promise(from, next, Ballot::ZERO, effects);
+                self.send_prepare(from, next, Ballot::ZERO, effects);
             }
-            Some(Taken::Complete | Taken::Known) => {}
+            Some(PageOutcome::Complete | PageOutcome::Duplicate) => {}
         }
         if matches!(self.role, Role::Leader(_)) {
             return self.count_votes();
         }
         // Slots that the acceptor knows to be chosen need no phase 2. They may contain a membership
         // change, which changes the voters whose promises are needed.
-        let known = page.chosen;
+        let peer_chosen = page.chosen;
         for (_, run) in page.accepted {
-            self.learn(run, known, effects);
+            self.learn(run, peer_chosen, effects);
         }
         self.discard_stale_promises(Some(from));
         self.become_leader_if_elected(effects);
@@ -309,8 +315,8 @@ impl MultiPaxos {
         promised: Ballot,
         effects: &mut Effects<Self>,
     ) {
-        let mine = ballot == self.promised && ballot.node == self.config.node;
-        if mine && promised > ballot && promised.is_sound() {
+        let is_own_ballot = ballot == self.promised && ballot.node == self.config.node;
+        if is_own_ballot && promised > ballot && promised.is_sound() {
             self.heartbeats.outrank(promised);
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(effects);
@@ -326,12 +332,12 @@ impl MultiPaxos {
 
     pub(crate) fn become_leader_if_elected(&mut self, effects: &mut Effects<Self>) {
         let node = self.config.node;
-        let own = self.promise_record.is_durable().then_some(node);
+        let own_promise = self.promise_record.is_durable().then_some(node);
         let Role::Candidate(promises) = &mut self.role else {
             return;
         };
         // The leader is also an acceptor, so its own promise must be durable before it proposes.
-        if own.is_none() || !promises.are_enough(&self.group, own) {
+        if own_promise.is_none() || !promises.are_enough(&self.group, own_promise) {
             return;
         }
         // The candidate's own acceptor is part of the quorum, so all its unchosen slots count.
@@ -349,8 +355,8 @@ impl MultiPaxos {
             self.promised.node, node,
             "a node leads only under its own ballot"
         );
-        let none = Promises::new(self.chosen, Ballot::ZERO);
-        let promises = core::mem::replace(promises, Box::new(none));
+        let placeholder = Promises::new(self.chosen, Ballot::ZERO);
+        let promises = core::mem::replace(promises, Box::new(placeholder));
         let leader = Leader::new(promises, self.chosen, effects.durable());
         self.role = Role::Leader(Box::new(leader));
         self.sync_acceptors();

@@ -20,11 +20,11 @@ use consensus_core::{
 };
 
 /// Number of memberships that are retained, including those that no longer decide any slot.
-const KEPT: usize = 64;
+const MEMBERSHIPS_RETAINED: usize = 64;
 
 /// The membership in one chosen entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Decided {
+struct ChosenMembership {
     entry: Index,
     members: Membership,
     /// The first slot that this membership decides.
@@ -41,7 +41,7 @@ pub(crate) struct Configuration {
 
 impl Configuration {
     /// The voters of `members`, which decide the slots starting at `from`.
-    pub(crate) fn of(members: &Membership, from: Index, options: &Options) -> Self {
+    pub(crate) fn new(members: &Membership, from: Index, options: &Options) -> Self {
         let voters = members.voters.iter().map(|member| member.node);
         let members = Members::new(voters).expect("a membership is validated before it is decided");
         Self {
@@ -51,7 +51,7 @@ impl Configuration {
     }
 
     #[inline]
-    pub(crate) fn has(&self, node: NodeId) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.quorums.members().contains(node)
     }
 
@@ -98,19 +98,19 @@ fn without_contexts(members: &Membership) -> Membership {
 pub(crate) struct Group {
     /// The memberships since the newest snapshot, plus earlier ones, which readmission needs to
     /// check whether a disk may be replaced. The next snapshot lists them all.
-    decided: Vec<Decided>,
+    decided: Vec<ChosenMembership>,
     active: Vec<Configuration>,
 }
 
 impl Group {
     pub(crate) fn new(members: Membership, options: &Options) -> Self {
-        let initial = Decided {
+        let initial = ChosenMembership {
             entry: Index::ZERO,
             members,
             from: Index::ZERO,
         };
         Self {
-            active: vec![Configuration::of(&initial.members, initial.from, options)],
+            active: vec![Configuration::new(&initial.members, initial.from, options)],
             decided: vec![initial],
         }
     }
@@ -134,7 +134,7 @@ impl Group {
 
     /// Records that the chosen `entry` contains `members`.
     pub(crate) fn decide(&mut self, entry: Index, members: Membership, options: &Options) {
-        let decided = Decided {
+        let decided = ChosenMembership {
             entry,
             members,
             from: if planted!(options, ChangeInForceAtOnce) {
@@ -143,7 +143,7 @@ impl Group {
                 Index(entry.0.saturating_add(options.alpha))
             },
         };
-        let configuration = Configuration::of(&decided.members, decided.from, options);
+        let configuration = Configuration::new(&decided.members, decided.from, options);
         self.active.push(configuration);
         self.decided.push(decided);
     }
@@ -188,13 +188,13 @@ impl Group {
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
         self.active
             .iter()
-            .any(|configuration| configuration.has(node))
+            .any(|configuration| configuration.contains(node))
     }
 
     /// The last slot in which `node` may propose as leader. Unlimited, unless a pending change
     /// removes its vote.
     pub(crate) fn leaves_after(&self, node: NodeId) -> Index {
-        let last = self.active.iter().rposition(|c| c.has(node));
+        let last = self.active.iter().rposition(|c| c.contains(node));
         let following = last.and_then(|last| self.active.get(last + 1));
         following.map_or(Index(u64::MAX), |following| following.from.previous())
     }
@@ -256,9 +256,9 @@ impl Group {
     /// The entry that last added `node`; zero for an initial member or if unknown. The node's
     /// reports from before that entry came from another disk.
     pub(crate) fn admitted(&self, node: NodeId) -> Index {
-        let has = |decided: &Decided| decided.members.nodes().contains(&node);
+        let includes_node = |decided: &ChosenMembership| decided.members.nodes().contains(&node);
         let mut pairs = self.decided.windows(2).rev();
-        let admitted = pairs.find(|pair| !has(&pair[0]) && has(&pair[1]));
+        let admitted = pairs.find(|pair| !includes_node(&pair[0]) && includes_node(&pair[1]));
         admitted.map_or(Index::ZERO, |pair| pair[1].entry)
     }
 
@@ -269,13 +269,13 @@ impl Group {
         let mut members = Box::new(newest.clone());
         members.outgoing.clear();
         if self.is_changing() {
-            let known = self.decided.iter().rev().flat_map(|d| &d.members.voters);
+            let voters = self.decided.iter().rev().flat_map(|d| &d.members.voters);
             for node in self.voters() {
-                let older = |c: &Configuration| c.has(node);
+                let older = |c: &Configuration| c.contains(node);
                 if self.active[..self.active.len() - 1].iter().any(older) {
                     members
                         .outgoing
-                        .extend(known.clone().find(|m| m.node == node).cloned());
+                        .extend(voters.clone().find(|m| m.node == node).cloned());
                 }
             }
         }
@@ -289,30 +289,32 @@ impl Group {
     /// release can read such a list, and derives the same configurations for the slots after
     /// `index`.
     pub(crate) fn as_of(&self, index: Index) -> (Membership, Vec<(Index, Membership)>) {
-        let holds = self.decided.iter().rposition(|d| d.from <= index.next());
-        let holds = holds.unwrap_or(0);
+        let active_position = self.decided.iter().rposition(|d| d.from <= index.next());
+        let active_position = active_position.unwrap_or(0);
         let mut others = Vec::new();
-        let earlier = self.decided[..=holds].windows(2).map(|pair| {
+        let earlier = self.decided[..=active_position].windows(2).map(|pair| {
             // A membership from a snapshot has the snapshot's index, which may exceed the next
             // entry's.
             let entry = pair[0].entry.min(pair[1].entry.previous());
             (entry, without_contexts(&pair[0].members))
         });
         others.extend(earlier);
-        let present = &self.decided[holds];
-        if holds > 0 {
+        let present = &self.decided[active_position];
+        if active_position > 0 {
             others.push((present.entry, present.members.clone()));
         }
-        let coming = self.decided[holds + 1..].iter();
-        let coming = coming.take_while(|decided| decided.entry <= index);
-        others.extend(coming.map(|d| (d.entry, d.members.clone())));
+        let upcoming = self.decided[active_position + 1..].iter();
+        let upcoming = upcoming.take_while(|decided| decided.entry <= index);
+        others.extend(upcoming.map(|d| (d.entry, d.members.clone())));
         (present.members.clone(), others)
     }
 
-    /// Called after a snapshot at `index`. Drops the oldest superseded memberships beyond [`KEPT`].
+    /// Called after a snapshot at `index`. Drops the oldest superseded memberships beyond
+    /// [`MEMBERSHIPS_RETAINED`].
     pub(crate) fn forget(&mut self, index: Index) {
-        let holds = self.decided.iter().rposition(|d| d.from <= index.next());
-        let surplus = self.decided.len().saturating_sub(KEPT);
-        self.decided.drain(..holds.unwrap_or(0).min(surplus));
+        let active_position = self.decided.iter().rposition(|d| d.from <= index.next());
+        let surplus = self.decided.len().saturating_sub(MEMBERSHIPS_RETAINED);
+        self.decided
+            .drain(..active_position.unwrap_or(0).min(surplus));
     }
 }

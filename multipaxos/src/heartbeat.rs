@@ -74,17 +74,17 @@ impl PendingWrites {
 struct PeerStatus {
     peer: NodeId,
     /// Rounds since that response.
-    ago: u64,
+    rounds_ago: u64,
     promised: Ballot,
     leader: Ballot,
     chosen: Index,
 }
 
 impl PeerStatus {
-    const fn unheard(peer: NodeId) -> Self {
+    const fn silent(peer: NodeId) -> Self {
         Self {
             peer,
-            ago: ROUNDS,
+            rounds_ago: ROUNDS,
             promised: Ballot::ZERO,
             leader: Ballot::ZERO,
             chosen: Index::ZERO,
@@ -153,8 +153,8 @@ impl HeartbeatState {
     pub(crate) fn sync_members(&mut self, nodes: &BTreeSet<NodeId>, node: NodeId) {
         let others = nodes.iter().filter(|peer| **peer != node);
         let peers = others.map(|peer| {
-            let known = self.peers.iter().find(|heard| heard.peer == *peer);
-            known.cloned().unwrap_or(PeerStatus::unheard(*peer))
+            let existing = self.peers.iter().find(|status| status.peer == *peer);
+            existing.cloned().unwrap_or(PeerStatus::silent(*peer))
         });
         self.peers = peers.collect();
     }
@@ -162,55 +162,57 @@ impl HeartbeatState {
     /// Marks `node` as unreachable, and forgets the leader that it reported.
     pub(crate) fn lose(&mut self, node: NodeId) {
         self.heard_from_leader = false;
-        for heard in self.peers.iter_mut().filter(|heard| heard.peer == node) {
-            (heard.ago, heard.leader) = (ROUNDS, Ballot::ZERO);
+        for status in self.peers.iter_mut().filter(|status| status.peer == node) {
+            (status.rounds_ago, status.leader) = (ROUNDS, Ballot::ZERO);
         }
     }
 
     /// Marks the peers for which `is_reachable` holds as reachable, and all others as unreachable.
     pub(crate) fn set_reachable(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
-        for heard in &mut self.peers {
-            heard.ago = if is_reachable(heard.peer) { 0 } else { ROUNDS };
+        for status in &mut self.peers {
+            status.rounds_ago = if is_reachable(status.peer) { 0 } else { ROUNDS };
         }
     }
 
     /// The chosen index that `peer` reported, if it responded recently.
     pub(crate) fn chosen_at(&self, peer: NodeId) -> Option<Index> {
-        let heard = self.recent().find(|heard| heard.peer == peer);
-        heard.map(|heard| heard.chosen)
+        let status = self.recent().find(|status| status.peer == peer);
+        status.map(|status| status.chosen)
     }
 
     /// The highest chosen index that `peer` has ever reported; zero if none.
     pub(crate) fn reported(&self, peer: NodeId) -> Index {
-        let heard = self.peers.iter().find(|heard| heard.peer == peer);
-        heard.map_or(Index::ZERO, |heard| heard.chosen)
+        let status = self.peers.iter().find(|status| status.peer == peer);
+        status.map_or(Index::ZERO, |status| status.chosen)
     }
 
     /// Whether `peer` has ever reported a promise of at least `ballot` and a chosen index of at
     /// least `index`.
     pub(crate) fn has_reported(&self, peer: NodeId, ballot: Ballot, index: Index) -> bool {
-        let mut heard = self.peers.iter().filter(|heard| heard.peer == peer);
-        heard.any(|heard| heard.promised >= ballot && heard.chosen >= index)
+        let mut statuses = self.peers.iter().filter(|status| status.peer == peer);
+        statuses.any(|status| status.promised >= ballot && status.chosen >= index)
     }
 
     /// The recipients of heartbeats.
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.peers.iter().map(|heard| heard.peer)
+        self.peers.iter().map(|status| status.peer)
     }
 
     /// Whether heartbeats go to `node`.
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
-        self.peers.iter().any(|heard| heard.peer == node)
+    pub(crate) fn has_peer(&self, node: NodeId) -> bool {
+        self.peers.iter().any(|status| status.peer == node)
     }
 
     fn recent(&self) -> impl Iterator<Item = &PeerStatus> + '_ {
-        self.peers.iter().filter(|heard| heard.ago < ROUNDS)
+        self.peers
+            .iter()
+            .filter(|status| status.rounds_ago < ROUNDS)
     }
 
     /// The newest leader that a peer reports. Ignores reports that name `node` itself: those peers
     /// have not noticed that it was preempted or restarted.
     fn leader(&self, node: NodeId) -> Ballot {
-        let spoken_of = self.recent().map(|heard| heard.leader);
+        let spoken_of = self.recent().map(|status| status.leader);
         let others = spoken_of.filter(|leader| leader.node != node);
         others.max().unwrap_or_default()
     }
@@ -218,12 +220,12 @@ impl HeartbeatState {
     /// Whether the owner of `ballot` has itself recently reported that it leads.
     pub(crate) fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
         self.recent()
-            .any(|heard| heard.peer == ballot.node && heard.leader == ballot)
+            .any(|status| status.peer == ballot.node && status.leader == ballot)
     }
 
     /// The highest promise that any peer has reported.
     pub(crate) fn promised(&self) -> Ballot {
-        let promised = self.peers.iter().map(|heard| heard.promised);
+        let promised = self.peers.iter().map(|status| status.promised);
         promised.max().unwrap_or_default()
     }
 
@@ -231,8 +233,8 @@ impl HeartbeatState {
     /// exceeds it.
     pub(crate) fn outrank(&mut self, promised: Ballot) {
         let mut peers = self.peers.iter_mut();
-        if let Some(heard) = peers.find(|heard| heard.peer == promised.node) {
-            heard.promised = heard.promised.max(promised);
+        if let Some(status) = peers.find(|status| status.peer == promised.node) {
+            status.promised = status.promised.max(promised);
         }
     }
 
@@ -329,8 +331,8 @@ impl MultiPaxos {
         };
         if self.config.options.elections {
             let heartbeat = self.heartbeat(round);
-            for heard in &mut self.heartbeats.peers {
-                heard.ago = (heard.ago + 1).min(ROUNDS);
+            for status in &mut self.heartbeats.peers {
+                status.rounds_ago = (status.rounds_ago + 1).min(ROUNDS);
             }
             let unlisted = core::mem::take(&mut self.heartbeats.unlisted);
             for node in self.heartbeats.peers().chain(unlisted) {
@@ -383,10 +385,13 @@ impl MultiPaxos {
     /// node and send it heartbeats, so it asks for their chosen index and fetches from them. A node
     /// that hears its leader does not ask: the sender is then a removed node that still runs.
     fn note_unlisted(&mut self, node: NodeId) {
-        if self.heartbeats.knows(node) || self.heartbeats.asks_only_listed {
+        if self.heartbeats.has_peer(node) || self.heartbeats.asks_only_listed {
             return;
         }
-        if !self.leader_known().is_some_and(|leader| self.hears(leader)) {
+        if !self
+            .leader_known()
+            .is_some_and(|leader| self.is_responsive(leader))
+        {
             self.heartbeats.unlisted.insert(node);
         }
     }
@@ -403,7 +408,7 @@ impl MultiPaxos {
         let (accepts_quiescence, round) =
             (rest::is_acceptance(round), settings_check::number(round));
         let now = self.heartbeats.round;
-        let sound = [promised, leader]
+        let are_ballots_valid = [promised, leader]
             .iter()
             .all(|ballot| *ballot == Ballot::ZERO || ballot.is_sound());
         // The round length is tuned to the links between voters, so a distant learner may always
@@ -411,18 +416,18 @@ impl MultiPaxos {
         // leader that it reports, which may have failed since. Also require that it knows its own
         // admission: otherwise the response may come from a lost disk.
         let is_late = now.saturating_sub(round) >= ROUNDS;
-        let holds = || !self.group.is_voter(from) && chosen >= self.group.admitted(from);
-        if round > now || !sound || is_late && !holds() {
+        let has_admission = || !self.group.is_voter(from) && chosen >= self.group.admitted(from);
+        if round > now || !are_ballots_valid || is_late && !has_admission() {
             return;
         }
-        let (ago, led_by) = match is_late {
+        let (rounds_ago, led_by) = match is_late {
             true => (0, Ballot::ZERO),
             false => (now - round, leader),
         };
-        if let Some(heard) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
-            heard.ago = heard.ago.min(ago);
-            (heard.promised, heard.leader) = (heard.promised.max(promised), led_by);
-            heard.chosen = heard.chosen.max(chosen);
+        if let Some(status) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
+            status.rounds_ago = status.rounds_ago.min(rounds_ago);
+            (status.promised, status.leader) = (status.promised.max(promised), led_by);
+            status.chosen = status.chosen.max(chosen);
         }
         self.note_ahead(from, chosen);
         self.settle_group(effects);
@@ -454,13 +459,13 @@ impl MultiPaxos {
         self.heartbeats.connected = !self.config.options.elections
             || self.reaches_quorums()
             || self.has_advanced_since(oldest);
-        let spoke = core::mem::take(&mut self.heartbeats.heard_from_leader);
+        let heard_from_leader = core::mem::take(&mut self.heartbeats.heard_from_leader);
         let votes = self.is_voter();
         match &self.role {
             Role::Leader(_) => self.reconsider_leading(effects),
-            Role::Candidate(_) if self.heartbeats.connected && votes => self.ask_promises(effects),
+            Role::Candidate(_) if self.heartbeats.connected && votes => self.send_prepares(effects),
             Role::Candidate(_) => self.become_follower(effects),
-            Role::Follower => self.look_for_leader(spoke, effects),
+            Role::Follower => self.check_leader(heard_from_leader, effects),
         }
         self.fetch_missing(effects);
         self.snapshot_round_over(before);
@@ -471,7 +476,7 @@ impl MultiPaxos {
     /// chosen.
     pub(crate) fn reaches_quorums(&self) -> bool {
         let mut active = self.group.active().iter();
-        active.all(|configuration| configuration.can_decide(|voter| self.hears(voter)))
+        active.all(|configuration| configuration.can_decide(|voter| self.is_responsive(voter)))
     }
 
     /// Whether this node leads, has advanced past `chosen`, and has `chosen` durable locally. Under
@@ -482,8 +487,8 @@ impl MultiPaxos {
     }
 
     /// Whether `node` has responded recently, or is this node.
-    pub(crate) fn hears(&self, node: NodeId) -> bool {
-        node == self.config.node || self.heartbeats.recent().any(|heard| heard.peer == node)
+    pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
+        node == self.config.node || self.heartbeats.recent().any(|status| status.peer == node)
     }
 
     /// Whether `node` knows as chosen all slots that this leader recovered, and all that were
@@ -505,12 +510,12 @@ impl MultiPaxos {
         if outranked || !self.heartbeats.connected {
             return self.become_follower(effects);
         }
-        self.leader_round_over(effects);
+        self.on_leader_round_end(effects);
     }
 
-    fn look_for_leader(&mut self, spoke: bool, effects: &mut Effects<Self>) {
+    fn check_leader(&mut self, heard_from_leader: bool, effects: &mut Effects<Self>) {
         let mut seen = self.heartbeats.leader(self.config.node);
-        if spoke {
+        if heard_from_leader {
             seen = seen.max(self.leader);
         }
         self.leader = seen;
@@ -553,9 +558,9 @@ impl MultiPaxos {
 
     /// Whether a reachable voter's chosen index is more than α ahead of this node's.
     fn lags_far_behind(&self) -> bool {
-        let far = self.chosen.0.saturating_add(self.config.options.alpha);
+        let lag_limit = self.chosen.0.saturating_add(self.config.options.alpha);
         let mut others = self.heartbeats.recent();
-        others.any(|heard| heard.chosen.0 > far && self.group.is_voter(heard.peer))
+        others.any(|status| status.chosen.0 > lag_limit && self.group.is_voter(status.peer))
     }
 
     /// The leader, as far as this node knows.

@@ -22,16 +22,17 @@ impl MultiPaxos {
             return;
         };
         let (newest_index, newest) = self.group.newest();
-        let own = newest.find(node);
-        self.admitted_at = if own.is_some_and(|own| !disk.is_meant_by(newest_index, own)) {
-            None
-        } else if disk.is_initial() {
-            Some(Index::ZERO)
-        } else {
-            let mut history = self.group.history();
-            let first = history.find(|(index, members)| disk.is_in(node, *index, members));
-            first.map(|(index, _)| index)
-        };
+        let own_entry = newest.find(node);
+        self.admitted_at =
+            if own_entry.is_some_and(|own_entry| !disk.is_meant_by(newest_index, own_entry)) {
+                None
+            } else if disk.is_initial() {
+                Some(Index::ZERO)
+            } else {
+                let mut history = self.group.history();
+                let first = history.find(|(index, members)| disk.is_in(node, *index, members));
+                first.map(|(index, _)| index)
+            };
     }
 
     /// Whether this node, with its current disk, decides any slot that is not chosen yet.
@@ -84,7 +85,7 @@ impl MultiPaxos {
         let heartbeats = &self.heartbeats;
         let reported = heartbeats.peers().map(|peer| heartbeats.reported(peer));
         let announced = reported.fold(self.leader_chosen, Index::max);
-        let has_reports = heartbeats.peers().any(|peer| self.hears(peer));
+        let has_reports = heartbeats.peers().any(|peer| self.is_responsive(peer));
         let is_known = announced > Index::ZERO || has_reports || !self.config.options.elections;
         is_known.then_some(announced.max(self.chosen))
     }

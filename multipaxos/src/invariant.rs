@@ -28,7 +28,7 @@ const QUORUM_PROMISED: usize = 3;
 const QUORUM_ACCEPTED: usize = 4;
 const HOLES: usize = 5;
 const MEMBERS: usize = 6;
-const KEPT: usize = 7;
+const DURABLE_RECOVERED: usize = 7;
 const SAME_MEMBERSHIP: usize = 8;
 
 /// The value of a slot under a ballot, and the nodes that have accepted it.
@@ -76,7 +76,7 @@ pub struct MultiPaxosInvariants {
     /// The value proposed or accepted in each slot under each ballot.
     votes: BTreeMap<(Index, Ballot), Vote>,
     /// The value of each slot, as first reported to any application.
-    told: BTreeMap<Index, u64>,
+    reported: BTreeMap<Index, u64>,
     /// For each ballot and configuration (keyed by its first slot): the last slot recovered from an
     /// older ballot, and the first slot with a new command.
     recovered: BTreeMap<(Ballot, Index), (Index, Index)>,
@@ -87,7 +87,7 @@ pub struct MultiPaxosInvariants {
     memberships: BTreeMap<Index, Membership>,
     /// The incarnation and roster version with which each node was last compared with these.
     compared: BTreeMap<NodeId, (Boot, u64)>,
-    judged: [u64; 9],
+    check_counts: [u64; 9],
 }
 
 /// The entries of a run: slot and digest. The digest covers the value and the ballot that first proposed it.
@@ -99,14 +99,14 @@ fn entries(run: &Run) -> impl Iterator<Item = (Index, u64)> + '_ {
 }
 
 impl MultiPaxosInvariants {
-    fn judge(
+    fn check(
         &mut self,
         property: usize,
-        holds: bool,
+        condition: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.judged[property] += 1;
-        if holds {
+        self.check_counts[property] += 1;
+        if condition {
             return Ok(());
         }
         Err(Violation {
@@ -131,12 +131,12 @@ impl MultiPaxosInvariants {
             tally.add(&self.members, voter);
         }
         let quorums = group::quorums(voters, &self.options);
-        let at = self
+        let position = self
             .voter_ranges
             .partition_point(|voter_range| voter_range.from < from);
         if self
             .voter_ranges
-            .get(at)
+            .get(position)
             .is_none_or(|voter_range| voter_range.from > from)
         {
             let voter_range = VoterRange {
@@ -146,7 +146,7 @@ impl MultiPaxosInvariants {
                 phase1: quorums.phase1_size(),
                 phase2: quorums.phase2_size(),
             };
-            self.voter_ranges.insert(at, voter_range);
+            self.voter_ranges.insert(position, voter_range);
         }
     }
 
@@ -172,13 +172,13 @@ impl MultiPaxosInvariants {
     fn one_value(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
         for (index, value) in entries(run) {
             let vote = self.votes.entry((index, ballot));
-            let known = vote
+            let existing = vote
                 .or_insert(Vote {
                     value,
                     acceptors: Tally::EMPTY,
                 })
                 .value;
-            self.judge(ONE_VALUE, known == value, || {
+            self.check(ONE_VALUE, existing == value, || {
                 format!("slot {index} has two values under ballot {ballot}, one of them at {node}")
             })?;
         }
@@ -196,12 +196,12 @@ impl MultiPaxosInvariants {
 
     /// A node never accepts below its promise, even across restarts. A record replayed after a
     /// restart is not a new acceptance.
-    fn promise_kept(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
+    fn check_promise(&mut self, node: NodeId, ballot: Ballot, run: &Run) -> Result<(), Violation> {
         let promised = self.promised.get(&node).copied().unwrap_or_default();
         for (index, _) in entries(run) {
-            let known = self.votes.get(&(index, ballot));
-            let again = known.is_some_and(|vote| vote.acceptors.has(&self.members, node));
-            self.judge(PROMISE_KEPT, again || ballot >= promised, || {
+            let existing = self.votes.get(&(index, ballot));
+            let is_repeat = existing.is_some_and(|vote| vote.acceptors.has(&self.members, node));
+            self.check(PROMISE_KEPT, is_repeat || ballot >= promised, || {
                 format!("node {node} accepted {index} under {ballot} after promising {promised}")
             })?;
         }
@@ -219,8 +219,8 @@ impl MultiPaxosInvariants {
         let promisers = self.promisers.get(&ballot).copied().unwrap_or_default();
         for slot in [run.first(), run.last()] {
             let voter_range = self.voter_range(slot);
-            let (count, enough) = (promisers.common(voter_range.voters), voter_range.phase1);
-            self.judge(QUORUM_PROMISED, count >= enough, || {
+            let (count, required) = (promisers.common(voter_range.voters), voter_range.phase1);
+            self.check(QUORUM_PROMISED, count >= required, || {
                 format!(
                     "node {node} proposes {slot} under {ballot}, which {count} disks have promised"
                 )
@@ -232,8 +232,8 @@ impl MultiPaxosInvariants {
     /// No two applications are given different values for the same slot.
     fn agreement(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, value) in entries(run) {
-            let known = *self.told.entry(index).or_insert(value);
-            self.judge(AGREEMENT, known == value, || {
+            let existing = *self.reported.entry(index).or_insert(value);
+            self.check(AGREEMENT, existing == value, || {
                 format!("node {node} delivered a value in slot {index} that differs from an earlier delivery")
             })?;
         }
@@ -249,7 +249,7 @@ impl MultiPaxosInvariants {
                 vote.value == value
                     && vote.acceptors.common(voter_range.voters) >= voter_range.phase2
             });
-            self.judge(QUORUM_ACCEPTED, chosen, || {
+            self.check(QUORUM_ACCEPTED, chosen, || {
                 format!("node {node} delivered slot {index}, which no quorum's disks have accepted")
             })?;
         }
@@ -272,10 +272,13 @@ impl MultiPaxosInvariants {
             .iter()
             .find(|voter_range| voter_range.entry == entry);
         // A membership from a snapshot comes with the snapshot's index, not with its entry's.
-        let known = |voter_range: &VoterRange| voter_range.voters == voters;
-        let holds = voter_range.map_or_else(|| self.voter_ranges.iter().any(known), known);
+        let has_same_voters = |voter_range: &VoterRange| voter_range.voters == voters;
+        let is_valid = voter_range.map_or_else(
+            || self.voter_ranges.iter().any(has_same_voters),
+            has_same_voters,
+        );
         let is_guess = entry == Index::ZERO && self.replaced.contains(&node);
-        self.judge(MEMBERS, holds || is_guess, || {
+        self.check(MEMBERS, is_valid || is_guess, || {
             format!("node {node} reported a membership in {entry} that was never chosen there")
         })
     }
@@ -284,7 +287,7 @@ impl MultiPaxosInvariants {
     /// membership from an entry or from a snapshot.
     fn same_membership(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         // Only the memberships in entries that some node has reported are known here.
-        let reported = self.told.last_key_value().map(|(index, _)| *index);
+        let reported = self.reported.last_key_value().map(|(index, _)| *index);
         let version = (state.base_ballot.boot, *state.roster_version);
         if Some(state.chosen) > reported
             || self.compared.insert(node, version) == Some(version)
@@ -298,7 +301,7 @@ impl MultiPaxosInvariants {
         for (index, members) in [(decided_by, &in_force), (state.chosen, newest)] {
             let chosen = self.memberships.range(..=index).next_back();
             let chosen = chosen.map(|(_, members)| members.clone());
-            self.judge(SAME_MEMBERSHIP, chosen.as_ref() == Some(members), || {
+            self.check(SAME_MEMBERSHIP, chosen.as_ref() == Some(members), || {
                 format!("node {node} has {members:?} at {index}, and the log has {chosen:?}")
             })?;
         }
@@ -307,7 +310,7 @@ impl MultiPaxosInvariants {
 
     /// A restarted node recovers everything that was durable, even if records were released or
     /// rewritten.
-    fn kept(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
+    fn check_recovered(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         let disk = self.disks.entry(node).or_default();
         if disk.boot == state.base_ballot.boot {
             return Ok(());
@@ -319,7 +322,7 @@ impl MultiPaxosInvariants {
             true => Some(disk.covered),
             false => disk.slots.iter().copied().find(is_lost),
         };
-        self.judge(KEPT, lost.is_none(), || {
+        self.check(DURABLE_RECOVERED, lost.is_none(), || {
             let lost = lost.unwrap_or_default();
             format!("node {node} starts without {lost}, which its disk has held")
         })
@@ -339,7 +342,7 @@ impl MultiPaxosInvariants {
             *new = (*new).min(run.first());
         }
         let (recovered, new) = (*recovered, *new);
-        self.judge(HOLES, recovered < new, || {
+        self.check(HOLES, recovered < new, || {
             format!("node {node}, under {ballot}: a new command in {new}, before {recovered}")
         })
     }
@@ -375,13 +378,13 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             promised: BTreeMap::new(),
             promisers: BTreeMap::new(),
             votes: BTreeMap::new(),
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
             recovered: BTreeMap::new(),
             disks: BTreeMap::new(),
             replaced: BTreeSet::new(),
             memberships: [(Index::ZERO, config.members.clone())].into(),
             compared: BTreeMap::new(),
-            judged: [0; 9],
+            check_counts: [0; 9],
         };
         history.add_voter_range(Index::ZERO, Index::ZERO, &config.members);
         history
@@ -405,7 +408,7 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             Record::Accepted { ballot, run } => {
                 self.one_value(node, *ballot, run)?;
                 self.holes(node, *ballot, run)?;
-                self.promise_kept(node, *ballot, run)?;
+                self.check_promise(node, *ballot, run)?;
                 self.promise(node, *ballot);
                 for (index, _) in entries(run) {
                     let vote = self.votes.entry((index, *ballot)).or_default();
@@ -415,11 +418,11 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             }
             Record::Kept { ballot, run } => {
                 for (index, value) in entries(run) {
-                    let known = self.votes.get(&(index, *ballot));
-                    let again = known.is_some_and(|vote| {
+                    let existing = self.votes.get(&(index, *ballot));
+                    let is_repeat = existing.is_some_and(|vote| {
                         vote.value == value && vote.acceptors.has(&self.members, node)
                     });
-                    self.judge(PROMISE_KEPT, again, || {
+                    self.check(PROMISE_KEPT, is_repeat, || {
                         format!("node {node} keeps {index} under {ballot}, never accepted there")
                     })?;
                 }
@@ -459,7 +462,7 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
             state.slots.base() <= state.delivered_index && state.delivered_index <= state.chosen
         );
         debug_assert!(state.chosen <= state.slots.last());
-        self.kept(node, state)?;
+        self.check_recovered(node, state)?;
         self.same_membership(node, state)
     }
 
@@ -471,6 +474,6 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

@@ -24,7 +24,7 @@ const NOOPS_MAX: u64 = 65_536;
 
 /// A proposal that has no slot yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Proposed {
+pub(crate) enum PendingProposal {
     Commands(Option<Token>, Commands),
     /// The new membership.
     Members(Option<Token>, Box<Membership>),
@@ -35,7 +35,7 @@ pub(crate) enum Proposed {
 pub(crate) struct Leader {
     pub(crate) windows: Vec<Window>,
     /// Proposals without a slot. At the end of a batch they get slots, as far as the limit allows.
-    pub(crate) proposed: VecDeque<Proposed>,
+    pub(crate) proposed: VecDeque<PendingProposal>,
     /// This node is a voter of the next slot.
     pub(crate) own_votes: bool,
     /// Phase 1 state. Phase 1 resumes when later slots have new voters.
@@ -65,7 +65,7 @@ pub(crate) struct Leader {
     pub(crate) reads: Reads,
     pub(crate) lease: Lease,
     pub(crate) transfer: Option<LeadershipTransfer>,
-    pub(crate) rest: LeaderRest,
+    pub(crate) quiescence: LeaderRest,
 }
 
 impl Leader {
@@ -89,7 +89,7 @@ impl Leader {
             reads: Reads::default(),
             lease: Lease::default(),
             transfer: None,
-            rest: LeaderRest::default(),
+            quiescence: LeaderRest::default(),
         }
     }
 
@@ -125,8 +125,10 @@ impl Leader {
         // Groups are small, so the quadratic scan is faster than sorting.
         let all = || {
             let others = self.windows.iter().filter(|window| window.votes);
-            let own = self.own_votes.then_some(self.persisted_index);
-            own.into_iter().chain(others.map(|window| window.through))
+            let own_durable = self.own_votes.then_some(self.persisted_index);
+            own_durable
+                .into_iter()
+                .chain(others.map(|window| window.through))
         };
         let by_enough = |reached: &Index| all().filter(|other| other >= reached).count() >= size;
         all().filter(by_enough).max().unwrap_or_default()
@@ -134,19 +136,19 @@ impl Leader {
 
     /// Splits a batch that is larger than the α window into consecutive parts.
     #[cold]
-    fn propose_parts(&mut self, mut token: Option<Token>, commands: &Commands, room: u64) {
+    fn propose_parts(&mut self, mut token: Option<Token>, commands: &Commands, free_slots: u64) {
         let mut part = Commands::default();
         for command in commands.iter() {
             part.push(command);
-            if part.count() as u64 == room {
+            if part.count() as u64 == free_slots {
                 let part = core::mem::take(&mut part);
                 self.proposed
-                    .push_back(Proposed::Commands(token.take(), part));
+                    .push_back(PendingProposal::Commands(token.take(), part));
             }
         }
         if !part.is_empty() {
             self.proposed
-                .push_back(Proposed::Commands(token.take(), part));
+                .push_back(PendingProposal::Commands(token.take(), part));
         }
     }
 }
@@ -162,22 +164,22 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let (first, all) = (leader.last.next(), leader.promises.highest.last());
-        leader.recovered = leader.recovered.max(all);
-        let last = all.min(limit);
-        let mut told = Vec::new();
+        let (first, last_reported) = (leader.last.next(), leader.promises.highest.last());
+        leader.recovered = leader.recovered.max(last_reported);
+        let last = last_reported.min(limit);
+        let mut reported_runs = Vec::new();
         leader
             .promises
             .highest
-            .each(first, last, |_, run| told.push(run.clone()));
-        if all <= last {
-            leader.promises.recovered(all);
+            .for_each_run(first, last, |_, run| reported_runs.push(run.clone()));
+        if last_reported <= last {
+            leader.promises.recovered(last_reported);
         }
         // Every phase 1 quorum intersects every phase 2 quorum. If no promise reports a slot, no
         // lower ballot can have chosen a value for it, so a no-op is safe.
         let mut next = first;
         let mut recovered = Vec::new();
-        for run in told {
+        for run in reported_runs {
             if next < run.first() {
                 recovered.push(self.noops(next, run.first()));
             }
@@ -242,20 +244,20 @@ impl MultiPaxos {
             return;
         }
         leader.unchosen_bytes += bytes;
-        let room = self.config.0.options.alpha - 1;
-        if commands.count() as u64 <= room {
+        let free_slots = self.config.0.options.alpha - 1;
+        if commands.count() as u64 <= free_slots {
             leader
                 .proposed
-                .push_back(Proposed::Commands(token, commands));
+                .push_back(PendingProposal::Commands(token, commands));
         } else {
-            leader.propose_parts(token, &commands, room);
+            leader.propose_parts(token, &commands, free_slots);
         }
     }
 
     pub(crate) fn propose_members(&mut self, token: Token, members: Box<Membership>) {
         if let Role::Leader(leader) = &mut self.role {
             leader.change = Index(u64::MAX);
-            let members = Proposed::Members(Some(token), members);
+            let members = PendingProposal::Members(Some(token), members);
             leader.proposed.push_back(members);
         }
     }
@@ -271,7 +273,8 @@ impl MultiPaxos {
             ballot,
             run: run.clone(),
         });
-        self.marks.wrote(lsn, run.last(), run.payload_bytes());
+        self.marks
+            .record_write(lsn, run.last(), run.payload_bytes());
         leader.last = run.last();
         leader.unsynced.push(lsn, run.last());
         if run.kind() == EntryKind::Membership {
@@ -305,8 +308,8 @@ impl MultiPaxos {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
-        let most = leader.fill_through.max(leader.promises.highest.last());
-        most > leader.last || !leader.proposed.is_empty()
+        let fill_target = leader.fill_through.max(leader.promises.highest.last());
+        fill_target > leader.last || !leader.proposed.is_empty()
     }
 
     /// Combines the proposals of this batch into one run, up to the proposal limit.
@@ -322,8 +325,8 @@ impl MultiPaxos {
             return self.recover_slots(effects);
         }
         let mut last = leader.last;
-        let mut all = Commands::default();
-        while let Some(Proposed::Commands(token, commands)) = leader.proposed.front() {
+        let mut batch = Commands::default();
+        while let Some(PendingProposal::Commands(token, commands)) = leader.proposed.front() {
             let (first, count) = (last.next(), commands.count() as u64);
             if last.0 + count > limit.0 {
                 break;
@@ -341,30 +344,30 @@ impl MultiPaxos {
                     Early::Authority(self.promise_record.lsn()),
                 );
             }
-            if let Some(Proposed::Commands(_, commands)) = leader.proposed.pop_front() {
-                all.append(commands);
+            if let Some(PendingProposal::Commands(_, commands)) = leader.proposed.pop_front() {
+                batch.append(commands);
             }
         }
         let first = leader.last.next();
         // A batch that exceeds the slots left to this leader never gets slots, and must not block
         // the no-ops.
-        let waits = leader.proposed.front().is_some_and(|front| match front {
-            Proposed::Commands(_, commands) => {
+        let has_placeable = leader.proposed.front().is_some_and(|front| match front {
+            PendingProposal::Commands(_, commands) => {
                 last.0 + commands.count() as u64 <= leader.last_allowed.0
             }
-            Proposed::Members(..) => true,
+            PendingProposal::Members(..) => true,
         });
-        let fills = leader.fill_through > last && !waits;
-        if !all.is_empty() {
+        let needs_noops = leader.fill_through > last && !has_placeable;
+        if !batch.is_empty() {
             let place = Place {
                 first,
                 epoch,
                 ..Place::default()
             };
-            self.accept_locally(all.place(place), effects);
+            self.accept_locally(batch.place(place), effects);
         }
-        if (waits || fills) && last < limit {
-            self.accept_change_or_noops(fills, limit, effects);
+        if (has_placeable || needs_noops) && last < limit {
+            self.accept_change_or_noops(needs_noops, limit, effects);
         }
     }
 
@@ -376,13 +379,15 @@ impl MultiPaxos {
         };
         let next = leader.last.next();
         if fills {
-            let most = Index(next.0.saturating_add(NOOPS_MAX));
-            let end = leader.fill_through.min(limit).next().min(most);
+            let noop_limit = Index(next.0.saturating_add(NOOPS_MAX));
+            let end = leader.fill_through.min(limit).next().min(noop_limit);
             let noops = self.noops(next, end);
             return self.accept_locally(noops, effects);
         }
-        let is_change = |proposed: &mut Proposed| matches!(proposed, Proposed::Members(..));
-        if let Some(Proposed::Members(_, members)) = leader.proposed.pop_front_if(is_change) {
+        let is_change =
+            |proposed: &mut PendingProposal| matches!(proposed, PendingProposal::Members(..));
+        if let Some(PendingProposal::Members(_, members)) = leader.proposed.pop_front_if(is_change)
+        {
             let place = Place {
                 first: next,
                 epoch: self.promised.into(),
@@ -412,9 +417,10 @@ impl MultiPaxos {
             return self.serve_reads(effects);
         }
         let mut bytes = 0;
-        self.slots.each(self.chosen.next(), reached, |_, run| {
-            bytes += run.payload_bytes();
-        });
+        self.slots
+            .for_each_run(self.chosen.next(), reached, |_, run| {
+                bytes += run.payload_bytes();
+            });
         leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(bytes);
         self.advance_to(reached);
         if self.group_changed {
@@ -435,7 +441,7 @@ impl MultiPaxos {
             return;
         };
         for window in &mut leader.windows {
-            let mut carried = false;
+            let mut sent_accept = false;
             window.skip(self.slots.base());
             while let Some((from, to)) = window.due(
                 leader.last,
@@ -458,9 +464,9 @@ impl MultiPaxos {
                 } else {
                     effects.send(window.peer, message);
                 }
-                carried = true;
+                sent_accept = true;
             }
-            if carried {
+            if sent_accept {
                 window.announced = Some(chosen);
             } else if window.announced.is_none_or(|announced| announced < chosen)
                 && window.through >= chosen
@@ -481,13 +487,13 @@ impl MultiPaxos {
         first: Index,
         last: Index,
     ) {
-        let late =
+        let accepts_stale_ballot =
             planted!(self.config.options, LateAcceptances) && ballot.node == self.config.node;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         // An acceptance of an earlier ballot says nothing about this ballot's values.
-        let current = ballot == self.promised || late;
+        let current = ballot == self.promised || accepts_stale_ballot;
         if !current || first > last || last > leader.last {
             return;
         }
@@ -497,15 +503,15 @@ impl MultiPaxos {
     }
 
     /// At the end of a heartbeat round, retransmits messages that are presumed lost.
-    pub(crate) fn leader_round_over(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn on_leader_round_end(&mut self, effects: &mut Effects<Self>) {
         let (chosen, heartbeats) = (self.chosen, &self.heartbeats);
         // Without elections there are no heartbeats, so assume that every peer is reachable.
-        let asks = self.config.options.elections;
+        let has_elections = self.config.options.elections;
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for window in &mut leader.windows {
-            let is_responsive = !asks || heartbeats.chosen_at(window.peer).is_some();
+            let is_responsive = !has_elections || heartbeats.chosen_at(window.peer).is_some();
             window.tick(chosen, is_responsive);
         }
         // The windows now count chosen slots as accepted, which may complete a quorum for later
@@ -513,7 +519,7 @@ impl MultiPaxos {
         leader.match_advanced = true;
         leader.reads.ask_again();
         if !leader.promised {
-            self.ask_promises(effects);
+            self.send_prepares(effects);
         }
         self.renew_lease();
         self.transfer_round_over(effects);

@@ -60,7 +60,7 @@ pub(crate) struct Grant {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Lease {
     /// Start times of the rounds that no quorum has granted yet.
-    begun: VecDeque<(u64, Time)>,
+    round_starts: VecDeque<(u64, Time)>,
     /// The latest round that a quorum has granted, and its start time.
     granted: Option<(u64, Time)>,
     /// Whether a `Confirm` round is due even if no read is pending.
@@ -73,28 +73,28 @@ impl Lease {
     /// Starts `round`, and returns whether it should request a lease. `trusted` is how long the
     /// leader would rely on it.
     pub(crate) fn begin(&mut self, round: u64, now: Time, trusted: Option<Duration>) -> bool {
-        let asks = trusted.is_some() && !self.void;
-        if asks {
+        let requests_lease = trusted.is_some() && !self.void;
+        if requests_lease {
             // Forget requests whose lease would already have expired if it were granted now.
-            while let (Some((_, begun)), Some(trusted)) = (self.begun.front(), trusted)
-                && *begun + trusted <= now
+            while let (Some((_, started_at)), Some(trusted)) = (self.round_starts.front(), trusted)
+                && *started_at + trusted <= now
             {
-                self.begun.pop_front();
+                self.round_starts.pop_front();
             }
-            self.begun.push_back((round, now));
+            self.round_starts.push_back((round, now));
         }
-        asks
+        requests_lease
     }
 
     /// Records that a quorum of every active configuration has granted `round`. After a
     /// reconfiguration, that may be an earlier round than before.
     pub(crate) fn grant(&mut self, round: u64) {
         self.granted = self.granted.filter(|(granted, _)| *granted <= round);
-        while let Some(begun) = self.begun.front().copied()
-            && begun.0 <= round
+        while let Some(oldest_round) = self.round_starts.front().copied()
+            && oldest_round.0 <= round
         {
-            self.granted = Some(begun);
-            self.begun.pop_front();
+            self.granted = Some(oldest_round);
+            self.round_starts.pop_front();
         }
     }
 
@@ -105,11 +105,11 @@ impl Lease {
         };
     }
 
-    pub(crate) fn holds(&self, now: Time, trusted: Option<Duration>) -> bool {
-        let (Some((_, begun)), Some(trusted)) = (self.granted, trusted) else {
+    pub(crate) fn is_valid(&self, now: Time, trusted: Option<Duration>) -> bool {
+        let (Some((_, started_at)), Some(trusted)) = (self.granted, trusted) else {
             return false;
         };
-        now < begun + trusted
+        now < started_at + trusted
     }
 }
 
@@ -122,15 +122,20 @@ impl MultiPaxos {
         }
     }
 
-    /// Grants a lease to the leader of `ballot`, unless the `asked` duration, in nanoseconds, is
+    /// Grants a lease to the leader of `ballot`, unless `requested_nanos` is
     /// zero or exceeds the configured one. Returns whether it was granted.
-    pub(crate) fn grant_asked(&mut self, now: Time, ballot: Ballot, asked: u64) -> bool {
+    pub(crate) fn grant_if_acceptable(
+        &mut self,
+        now: Time,
+        ballot: Ballot,
+        requested_nanos: u64,
+    ) -> bool {
         let lease = self.config.options.lease.unwrap_or_default();
-        let lasts = asked > 0 && Duration::from_nanos(asked) <= lease;
-        if lasts {
+        let is_within_limit = requested_nanos > 0 && Duration::from_nanos(requested_nanos) <= lease;
+        if is_within_limit {
             self.grant(now, ballot);
         }
-        lasts
+        is_within_limit
     }
 
     fn grant(&mut self, now: Time, to: Ballot) {
@@ -153,16 +158,16 @@ impl MultiPaxos {
     }
 
     /// The lease duration to request, in nanoseconds. Zero if leases are disabled.
-    pub(crate) fn lease_asked(&self) -> u64 {
+    pub(crate) fn requested_lease(&self) -> u64 {
         let lease = self.config.options.lease.unwrap_or_default();
         u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// Schedules a lease renewal for the next `Confirm` round.
     pub(crate) fn renew_lease(&mut self) {
-        let wanted = self.config.options.lease.is_some();
+        let is_enabled = self.config.options.lease.is_some();
         if let Role::Leader(leader) = &mut self.role {
-            leader.lease.renew = wanted && !leader.lease.void;
+            leader.lease.renew = is_enabled && !leader.lease.void;
         }
     }
 }

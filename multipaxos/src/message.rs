@@ -201,7 +201,7 @@ impl Message {
 
     /// The sender's ballot, if only a leader sends this kind of message.
     #[inline]
-    pub(crate) const fn led_by(&self) -> Option<Ballot> {
+    pub(crate) const fn leader_ballot(&self) -> Option<Ballot> {
         match self {
             Self::Accept { ballot, .. }
             | Self::Decide { ballot, .. }

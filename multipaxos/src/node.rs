@@ -69,7 +69,7 @@ pub struct MultiPaxos {
     pub(crate) unsettled: Option<Index>,
     /// The last membership entry that this node proposed.
     pub(crate) own_change: Index,
-    pub(crate) sending: Vec<crate::snapshot::Sending>,
+    pub(crate) sending: Vec<crate::snapshot::SnapshotTransfer>,
     /// Invariant: base ≤ delivered ≤ chosen ≤ last slot held.
     pub(crate) chosen: Index,
     /// Highest slot delivered to the application.
@@ -81,7 +81,7 @@ pub struct MultiPaxos {
     /// The chosen index announced by the owner of the promised ballot.
     pub(crate) leader_chosen: Index,
     /// The highest chosen index that a peer has reported beyond this node's, and that peer.
-    pub(crate) ahead: (Index, NodeId),
+    pub(crate) peer_ahead: (Index, NodeId),
     pub(crate) catch_up: crate::replica::CatchUp,
     pub(crate) deferred: Vec<(NodeId, crate::deferred::Deferred)>,
     /// Slots accepted in this batch that are not acknowledged to the leader yet.
@@ -178,11 +178,11 @@ impl MultiPaxos {
         }
         // Heartbeats from a removed node that is still running must not wake the group.
         let is_removed =
-            matches!(message, Message::Heartbeat { .. }) && !self.heartbeats.knows(from);
+            matches!(message, Message::Heartbeat { .. }) && !self.heartbeats.has_peer(from);
         if self.quiesce_after.is_some() && !is_removed {
             self.unquiesce_on_message(&message, effects);
         }
-        if let Some(ballot) = message.led_by()
+        if let Some(ballot) = message.leader_ballot()
             && !self.may_promise(now, ballot, Ballot::ZERO)
         {
             // Following a leader implies a promise, which the lease forbids. The sender either

@@ -20,7 +20,7 @@ struct AcceptorPromise {
 /// The promises for one ballot, excluding the candidate's own.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Promises {
-    asked: Vec<AcceptorPromise>,
+    acceptors: Vec<AcceptorPromise>,
     /// The ballot whose leader is transferring leadership to this candidate, if any.
     pub(crate) released: Ballot,
     /// For each slot, the reported entry with the highest ballot.
@@ -35,7 +35,7 @@ impl Promises {
     /// Starts with no acceptors. All slots up to `chosen` are already known.
     pub(crate) const fn new(chosen: Index, released: Ballot) -> Self {
         Self {
-            asked: Vec::new(),
+            acceptors: Vec::new(),
             released,
             highest: Slots::after(chosen, Epoch::ZERO),
             best: Ballot::ZERO,
@@ -47,10 +47,11 @@ impl Promises {
     /// a node that is no longer a voter: it may return with a new disk that has promised nothing.
     pub(crate) fn sync_members(&mut self, group: &Group, node: NodeId, chosen: Index) {
         let voters: Vec<NodeId> = group.voters().filter(|voter| *voter != node).collect();
-        self.asked.retain(|asked| voters.contains(&asked.peer));
+        self.acceptors
+            .retain(|acceptor| voters.contains(&acceptor.peer));
         for peer in voters {
-            if self.asked.iter().all(|asked| asked.peer != peer) {
-                self.asked.push(AcceptorPromise {
+            if self.acceptors.iter().all(|acceptor| acceptor.peer != peer) {
+                self.acceptors.push(AcceptorPromise {
                     peer,
                     reported_through: chosen,
                     complete: false,
@@ -63,57 +64,69 @@ impl Promises {
     /// membership changes, because a node may have returned with a new disk that has promised
     /// nothing.
     pub(crate) fn keep_only(&mut self, newest: Option<NodeId>) {
-        self.asked.retain(|asked| Some(asked.peer) == newest);
+        self.acceptors
+            .retain(|acceptor| Some(acceptor.peer) == newest);
     }
 
     /// The nodes whose promises are incomplete, with the last slot that each has reported.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
-        let missing = self.asked.iter().filter(|asked| !asked.complete);
-        missing.map(|asked| (asked.peer, asked.reported_through))
+        let missing = self.acceptors.iter().filter(|acceptor| !acceptor.complete);
+        missing.map(|acceptor| (acceptor.peer, acceptor.reported_through))
     }
 
-    /// Whether the complete promises, plus `own`, form a phase 1 quorum in every configuration that
-    /// decides an unchosen slot.
-    pub(crate) fn are_enough(&self, group: &Group, own: Option<NodeId>) -> bool {
-        group.active().iter().all(|c| self.is_quorum(c, own))
+    /// Whether the complete promises, plus `own_promise`, form a phase 1 quorum in every
+    /// configuration that decides an unchosen slot.
+    pub(crate) fn are_enough(&self, group: &Group, own_promise: Option<NodeId>) -> bool {
+        group
+            .active()
+            .iter()
+            .all(|c| self.is_quorum(c, own_promise))
     }
 
-    pub(crate) fn is_quorum(&self, of: &Configuration, own: Option<NodeId>) -> bool {
-        of.has_enough(of.quorums.phase1_size(), |voter| {
-            let promised = |asked: &AcceptorPromise| asked.peer == voter && asked.complete;
-            own == Some(voter) || self.asked.iter().any(promised)
+    pub(crate) fn is_quorum(
+        &self,
+        configuration: &Configuration,
+        own_promise: Option<NodeId>,
+    ) -> bool {
+        configuration.has_enough(configuration.quorums.phase1_size(), |voter| {
+            let promised = |acceptor: &AcceptorPromise| acceptor.peer == voter && acceptor.complete;
+            own_promise == Some(voter) || self.acceptors.iter().any(promised)
         })
     }
 
     /// Records a page and returns the next step. Returns `None` for a stale page, and for one that
     /// leaves a gap, since nothing is known about the skipped slots.
-    pub(crate) fn take(&mut self, from: NodeId, page: &Page, chosen: Index) -> Option<Taken> {
-        let asked = self.asked.iter_mut().find(|asked| asked.peer == from)?;
-        if page.through < asked.reported_through || page.after > asked.reported_through.max(chosen)
+    pub(crate) fn take(&mut self, from: NodeId, page: &Page, chosen: Index) -> Option<PageOutcome> {
+        let acceptor = self
+            .acceptors
+            .iter_mut()
+            .find(|acceptor| acceptor.peer == from)?;
+        if page.through < acceptor.reported_through
+            || page.after > acceptor.reported_through.max(chosen)
         {
             return None;
         }
-        let news = page.through > asked.reported_through;
-        asked.reported_through = page.through;
-        asked.complete |= page.last;
-        Some(match (page.last, news) {
-            (true, _) => Taken::Complete,
-            (false, true) => Taken::AskAfter(page.through),
-            (false, false) => Taken::Known,
+        let has_advanced = page.through > acceptor.reported_through;
+        acceptor.reported_through = page.through;
+        acceptor.complete |= page.last;
+        Some(match (page.last, has_advanced) {
+            (true, _) => PageOutcome::Complete,
+            (false, true) => PageOutcome::AskAfter(page.through),
+            (false, false) => PageOutcome::Duplicate,
         })
     }
 
     /// Merges a page's entries from slot `first` on, keeping the highest ballot in each slot.
     ///
-    /// Entries that the sender knows to be chosen count as accepted under `own`, the candidate's
-    /// ballot, which beats all others. This is needed because a node stores a learned entry under
-    /// the ballot that first proposed it, not the one that chose it.
-    pub(crate) fn merge(&mut self, page: &Page, first: Index, own: Ballot) {
+    /// Entries that the sender knows to be chosen count as accepted under `own_ballot`, the
+    /// candidate's ballot, which beats all others. This is needed because a node stores a learned
+    /// entry under the ballot that first proposed it, not the one that chose it.
+    pub(crate) fn merge(&mut self, page: &Page, first: Index, own_ballot: Ballot) {
         for (ballot, run) in &page.accepted {
             let open = page.chosen.min(run.last()).next().max(first);
-            let known = run.cut(first..open).map(|run| (own, run));
+            let chosen_part = run.cut(first..open).map(|run| (own_ballot, run));
             let rest = run.cut(open..run.last().next()).map(|run| (*ballot, run));
-            for (ballot, run) in known.into_iter().chain(rest) {
+            for (ballot, run) in chosen_part.into_iter().chain(rest) {
                 self.highest.put_higher(ballot, &run);
             }
         }
@@ -139,11 +152,11 @@ impl Promises {
 
 /// The next step after a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Taken {
+pub(crate) enum PageOutcome {
     /// The promise is complete.
     Complete,
     /// More pages follow. Request the slots after this one.
     AskAfter(Index),
     /// The page was a duplicate.
-    Known,
+    Duplicate,
 }

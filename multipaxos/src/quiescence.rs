@@ -34,7 +34,7 @@ impl MultiPaxos {
     #[must_use]
     pub const fn is_resting(&self) -> bool {
         match &self.role {
-            Role::Leader(leader) => leader.rest.is_resting(),
+            Role::Leader(leader) => leader.quiescence.is_resting(),
             _ => self.quiesced_round.is_some(),
         }
     }
@@ -45,11 +45,11 @@ impl MultiPaxos {
             return;
         }
         if let Role::Leader(leader) = &mut self.role {
-            let may_rest = leader.rest.may_followers_rest();
-            leader.rest.busy();
-            if leader.rest.is_resting() {
+            let may_quiesce = leader.quiescence.may_followers_rest();
+            leader.quiescence.busy();
+            if leader.quiescence.is_resting() {
                 self.wake_leader(effects);
-            } else if may_rest {
+            } else if may_quiesce {
                 // Some followers may have quiesced already. Wake them, because this node may hang
                 // while serving the request.
                 self.wake_followers(effects);
@@ -93,7 +93,7 @@ impl MultiPaxos {
             self.heartbeats.lose(lost);
             if !self.reaches_quorums() {
                 self.wake_leader(effects);
-            } else if self.heartbeats.knows(lost) {
+            } else if self.heartbeats.has_peer(lost) {
                 let round = rest::offer(self.heartbeats.round);
                 effects.send(lost, self.heartbeat(round));
             }
@@ -107,7 +107,7 @@ impl MultiPaxos {
 impl MultiPaxos {
     /// Whether the group may quiesce without this acceptor.
     fn is_unresponsive(&self, window: &Window) -> bool {
-        self.group.is_voter(window.peer) && !self.hears(window.peer)
+        self.group.is_voter(window.peer) && !self.is_responsive(window.peer)
     }
 
     /// Whether every responsive member is up to date and nothing is in flight.
@@ -129,8 +129,8 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        let offers = leader.rest.offers(is_idle, after);
-        leader.rest.heartbeat(round, offers);
+        let offers = leader.quiescence.offers(is_idle, after);
+        leader.quiescence.heartbeat(round, offers);
         offers
     }
 
@@ -140,15 +140,16 @@ impl MultiPaxos {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (rest, windows) = (leader.rest, &leader.windows);
+        let (rest, windows) = (leader.quiescence, &leader.windows);
         let accepts = |window: &Window| rest.counts(window.accepted_quiesce_round);
         let has_accepted = |node| windows.iter().any(|w| w.peer == node && accepts(w));
         let mut active = self.group.active().iter();
         let is_agreed = windows
             .iter()
             .all(|w| accepts(w) || self.is_unresponsive(w))
-            && active
-                .all(|it| it.can_decide(|node| node == self.config.node || has_accepted(node)));
+            && active.all(|configuration| {
+                configuration.can_decide(|node| node == self.config.node || has_accepted(node))
+            });
         if rest.is_resting() || !is_agreed || !self.is_idle() {
             return;
         }
@@ -156,7 +157,7 @@ impl MultiPaxos {
         // unreachable.
         self.heartbeats.set_reachable(has_accepted);
         if let Role::Leader(leader) = &mut self.role {
-            leader.rest.begin();
+            leader.quiescence.begin();
         }
         effects.cancel_timer(Timer::Heartbeat);
     }
@@ -170,7 +171,7 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !leader.rest.counts(round) {
+        if !leader.quiescence.counts(round) {
             return;
         }
         if accepts {
@@ -188,7 +189,7 @@ impl MultiPaxos {
         self.heartbeats.round += 1;
         let round = self.heartbeats.round;
         if let Role::Leader(leader) = &mut self.role {
-            leader.rest.heartbeat(round, false);
+            leader.quiescence.heartbeat(round, false);
         }
         for peer in self.heartbeats.peers() {
             effects.send(peer, self.heartbeat(round));
@@ -198,8 +199,8 @@ impl MultiPaxos {
     /// Invalidates earlier acceptances, and makes a quiesced leader start a round.
     fn wake_leader(&mut self, effects: &mut Effects<Self>) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.rest.interrupt();
-            if leader.rest.end() {
+            leader.quiescence.interrupt();
+            if leader.quiescence.end() {
                 self.begin_round(effects);
             }
         }
@@ -224,7 +225,7 @@ impl MultiPaxos {
             .first_under(self.promised, self.chosen.next())
             .is_none()
             && self.leader_chosen <= self.chosen
-            && self.ahead.0 <= self.chosen
+            && self.peer_ahead.0 <= self.chosen
             && self.acknowledge.is_none();
         if self.quiesce_after.is_none() || !follows || !is_up_to_date {
             return false;

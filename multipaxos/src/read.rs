@@ -34,7 +34,7 @@ pub(crate) struct Reads {
     /// The latest round that a quorum has responded to.
     confirmed: u64,
     /// Whether to start another round because the latest may be lost. A response to either counts.
-    again: bool,
+    must_repeat: bool,
     waiting: VecDeque<PendingRead>,
 }
 
@@ -58,15 +58,15 @@ impl Reads {
     pub(crate) fn ask_again(&mut self) {
         let unconfirmed =
             |read: &PendingRead| read.round.is_some_and(|round| round > self.confirmed);
-        self.again = self.waiting.iter().any(unconfirmed);
+        self.must_repeat = self.waiting.iter().any(unconfirmed);
     }
 
     /// Starts a round if a new read needs one, a retry is due, or the lease is to be renewed.
     #[inline]
     fn begin(&mut self, renew: bool) -> Option<u64> {
-        let again = core::mem::take(&mut self.again);
-        let waits = self.waiting.back().is_some_and(|read| read.round.is_none());
-        if !waits && !again && !renew {
+        let must_repeat = core::mem::take(&mut self.must_repeat);
+        let has_new_reads = self.waiting.back().is_some_and(|read| read.round.is_none());
+        if !has_new_reads && !must_repeat && !renew {
             return None;
         }
         self.round += 1;
@@ -100,7 +100,7 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return reject(Some(token), Reason::NotLeader { hint }, effects);
         };
-        if leader.knows_all(index) && leader.lease.holds(now, trusted) {
+        if leader.knows_all(index) && leader.lease.is_valid(now, trusted) {
             let ready = Event::ReadReady { token, index };
             return effects.emit_early(ready, Early::LeaseHolds);
         }
@@ -113,8 +113,11 @@ impl MultiPaxos {
     /// Starts one `Confirm` round for all reads of a batch.
     #[inline]
     pub(crate) fn ask_for_reads(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (ballot, authority, lease) =
-            (self.promised, self.promise_record.lsn(), self.lease_asked());
+        let (ballot, authority, lease) = (
+            self.promised,
+            self.promise_record.lsn(),
+            self.requested_lease(),
+        );
         let trusted = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -123,8 +126,8 @@ impl MultiPaxos {
         let Some(round) = leader.reads.begin(renew) else {
             return;
         };
-        let asks = leader.lease.begin(round, now, trusted);
-        let lease = if asks { lease } else { 0 };
+        let lease_request = leader.lease.begin(round, now, trusted);
+        let lease = if lease_request { lease } else { 0 };
         for window in &leader.windows {
             let message = Message::Confirm {
                 ballot,
@@ -165,15 +168,19 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let (node, own) = (self.config.node, leader.reads.round);
+        let (node, own_round) = (self.config.node, leader.reads.round);
         // Require a phase 2 quorum in every configuration that decides an unchosen slot, since a
         // new leader needs promises from those configurations.
-        let quorum_round = |of: fn(&Window) -> u64| {
+        let quorum_round = |round_of: fn(&Window) -> u64| {
             let rounds = self.group.active().iter().map(|configuration| {
-                let reached = |window: &Window| configuration.has(window.peer).then(|| of(window));
+                let reached = |window: &Window| {
+                    configuration
+                        .contains(window.peer)
+                        .then(|| round_of(window))
+                };
                 let others = leader.windows.iter().filter_map(reached);
-                let own = configuration.has(node).then_some(own);
-                newest(others.chain(own), configuration.quorums.phase2_size())
+                let own_round = configuration.contains(node).then_some(own_round);
+                newest(others.chain(own_round), configuration.quorums.phase2_size())
             });
             rounds.min().unwrap_or(0)
         };

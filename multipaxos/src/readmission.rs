@@ -51,9 +51,9 @@ impl MultiPaxos {
     /// Rejects `next` if it adds a node whose blank disk could be mistaken for its previous disk.
     /// Requires that no other change is pending.
     pub(crate) fn check_added(&self, next: &Membership) -> Result<(), Reason> {
-        let (known, coming) = (self.group.newest().1.nodes(), next.nodes());
+        let (current_nodes, next_nodes) = (self.group.newest().1.nodes(), next.nodes());
         // Without elections there are no heartbeats, and no node reports anything.
-        if !self.config.options.elections || coming.is_subset(&known) {
+        if !self.config.options.elections || next_nodes.is_subset(&current_nodes) {
             return Ok(());
         }
         let forgotten = self.group.forgotten_through();
@@ -62,15 +62,15 @@ impl MultiPaxos {
             let voters = voters(members);
             if voters
                 .iter()
-                .all(|v| known.contains(v) || !coming.contains(v))
+                .all(|v| current_nodes.contains(v) || !next_nodes.contains(v))
             {
                 continue;
             }
-            let uninformed = &self.uninformed(&known, &coming, last) & &voters;
+            let uninformed = &self.uninformed(&current_nodes, &next_nodes, last) & &voters;
             if uninformed.len() >= self.smaller_quorum(&voters) {
-                let behind = uninformed.intersection(&known).next();
+                let lagging = uninformed.intersection(&current_nodes).next();
                 return Err(
-                    behind.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
+                    lagging.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
                         node: *node,
                     }),
                 );
@@ -79,16 +79,16 @@ impl MultiPaxos {
         let Some(last) = forgotten else {
             return Ok(());
         };
-        let uninformed = self.uninformed(&known, &coming, last);
+        let uninformed = self.uninformed(&current_nodes, &next_nodes, last);
         let voters = &uninformed | &voters(self.group.newest().1);
         let remembered = self.group.history().map(|(_, members)| members);
         let is_readmission = remembered.chain([&self.config.members]).any(|members| {
-            let mut added = coming.difference(&known);
+            let mut added = next_nodes.difference(&current_nodes);
             added.any(|node| members.find(*node).is_some())
         });
         // If all of them are blank, they are most likely new nodes, which a single-node group may
         // add together.
-        match uninformed.intersection(&known).next() {
+        match uninformed.intersection(&current_nodes).next() {
             Some(node) if is_readmission || uninformed.len() >= self.smaller_quorum(&voters) => {
                 Err(Reason::TooFarBehind { node: *node })
             }
@@ -96,23 +96,23 @@ impl MultiPaxos {
         }
     }
 
-    /// The nodes of `coming` that are blank, or uninformed about an earlier configuration that
+    /// The nodes of `next_nodes` that are blank, or uninformed about an earlier configuration that
     /// ended at slot `last`.
     fn uninformed(
         &self,
-        known: &BTreeSet<NodeId>,
-        coming: &BTreeSet<NodeId>,
+        current_nodes: &BTreeSet<NodeId>,
+        next_nodes: &BTreeSet<NodeId>,
         last: Index,
     ) -> BTreeSet<NodeId> {
-        let mut staying = known.intersection(coming);
+        let mut staying = current_nodes.intersection(next_nodes);
         let ballot = match staying.all(|node| self.is_informed(*node, Ballot::ZERO, last)) {
             // No remaining member can still lead with that configuration, so no promise is needed.
             true => Ballot::ZERO,
             false => self.promised,
         };
         let informed =
-            |node: &NodeId| known.contains(node) && self.is_informed(*node, ballot, last);
-        let uninformed = coming.iter().filter(|node| !informed(node));
+            |node: &NodeId| current_nodes.contains(node) && self.is_informed(*node, ballot, last);
+        let uninformed = next_nodes.iter().filter(|node| !informed(node));
         uninformed.copied().collect()
     }
 

@@ -37,10 +37,10 @@ pub(crate) struct Marks {
 impl Marks {
     /// Notes that the newest record, `lsn`, holds slots up to `last`.
     #[inline]
-    pub(crate) fn wrote(&mut self, lsn: Lsn, last: Index, bytes: usize) {
+    pub(crate) fn record_write(&mut self, lsn: Lsn, last: Index, bytes: usize) {
         self.unmarked_bytes += bytes;
-        let is_far = |(at, _): &(Lsn, Index)| {
-            self.unmarked_bytes > MARK_BYTES || at.0 + MARK_RECORDS <= lsn.0
+        let is_far = |(mark_lsn, _): &(Lsn, Index)| {
+            self.unmarked_bytes > MARK_BYTES || mark_lsn.0 + MARK_RECORDS <= lsn.0
         };
         // In a long log, additional marks would only displace the older ones.
         let is_due = last.0 >= self.opened.0 + MARK_INTERVAL
@@ -48,8 +48,8 @@ impl Marks {
         match self.slots.back_mut() {
             // No new mark is needed if an earlier record must be retained as long, or nearly as
             // long.
-            Some((_, known)) if *known >= last => {}
-            Some((_, known)) if !is_due => *known = last,
+            Some((_, marked_index)) if *marked_index >= last => {}
+            Some((_, marked_index)) if !is_due => *marked_index = last,
             _ => {
                 (self.opened, self.unmarked_bytes) = (last, bytes);
                 self.slots.push_back((lsn, last));
@@ -113,7 +113,7 @@ mod tests {
         for slots in [1, 7, 32, 64, 100] {
             let mut marks = Marks::default();
             for record in 1..=2_000 {
-                marks.wrote(Lsn(record), Index(record * slots), 0);
+                marks.record_write(Lsn(record), Index(record * slots), 0);
             }
             let base = 1_000;
             let oldest = marks.oldest(Index(base * slots)).map(|lsn| lsn.0);
@@ -132,7 +132,7 @@ mod tests {
     fn a_very_long_log_has_few_marks_and_releases_nothing_that_it_needs() {
         let (mut marks, records) = (Marks::default(), 3 * MARKS_MAX as u64);
         for record in 1..=records {
-            marks.wrote(Lsn(record), Index(record * 100), 0);
+            marks.record_write(Lsn(record), Index(record * 100), 0);
         }
         assert!(marks.slots.len() <= MARKS_MAX);
         for base in 1..records {
@@ -146,8 +146,8 @@ mod tests {
     #[test]
     fn a_record_of_late_slots_keeps_those_of_early_ones_that_follow() {
         let mut marks = Marks::default();
-        marks.wrote(Lsn(1), Index(1_000), 0);
-        marks.wrote(Lsn(2), Index(10), 0);
+        marks.record_write(Lsn(1), Index(1_000), 0);
+        marks.record_write(Lsn(2), Index(10), 0);
         assert_eq!(marks.oldest(Index(5)), Some(Lsn(1)));
         assert_eq!(marks.oldest(Index(1_000)), None);
     }

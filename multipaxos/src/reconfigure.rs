@@ -57,7 +57,7 @@ impl MultiPaxos {
         // Without elections there are no heartbeats, and thus no progress reports.
         let reports = self.config.options.elections;
         // A leader that removed itself responds to the operator even if it no longer leads.
-        let has_left = self.own_change == self.group.newest().0 && !next.has(self.config.node);
+        let has_left = self.own_change == self.group.newest().0 && !next.contains(self.config.node);
         let should_respond = matches!(self.role, Role::Leader(_)) || has_left;
         if reports && should_respond && *next.quorums.members() != former {
             self.unsettled = Some(next.from.previous());
@@ -90,11 +90,11 @@ impl MultiPaxos {
     #[cold]
     pub(crate) fn on_membership_changed(&mut self, effects: &mut Effects<Self>) {
         self.group_changed = false;
-        let ended = core::mem::take(&mut self.group_ended);
+        let has_ended = core::mem::take(&mut self.group_ended);
         // Record the chosen index: a restarted node that forgot the change would ask the old
         // members, which may be gone. A disk that joined later must not forget its admission,
         // because the leader promotes it based on its report.
-        if self.group.is_changing() && !ended && !self.has_joined() {
+        if self.group.is_changing() && !has_ended && !self.has_joined() {
             self.record_chosen(effects);
         } else {
             // The old members may also have new disks by then. The record is forced, so that a
@@ -109,7 +109,7 @@ impl MultiPaxos {
         // A transfer to a removed node would pin slots and keep the group from quiescing.
         self.sending.retain(|sending| nodes.contains(&sending.to));
         self.sync_acceptors();
-        self.ask_promises(effects);
+        self.send_prepares(effects);
         if self.unsettled.is_some() && !self.group.is_changing() {
             // The change was already announced, with the outgoing voters, when it was chosen.
             return self.settle_group(effects);
@@ -149,9 +149,9 @@ impl MultiPaxos {
         };
         let next = self.group.next();
         for window in &mut leader.windows {
-            window.votes = next.has(window.peer);
+            window.votes = next.contains(window.peer);
         }
-        leader.own_votes = next.has(node);
+        leader.own_votes = next.contains(node);
         leader.promised = leader.promises.are_enough(&self.group, Some(node))
             || planted!(self.config.options, NewGroupNotAsked);
         leader.last_allowed = self.group.leaves_after(node);
@@ -221,22 +221,22 @@ impl MultiPaxos {
     ///   hold the only other copies of the data, and will be shut down.
     fn missing(&self, next: &Membership) -> Option<NodeId> {
         let (options, voters) = (&self.config.options, &next.voters);
-        let known = &self.group.newest().1.voters;
+        let current_voters = &self.group.newest().1.voters;
         let is_same = voters
             .iter()
             .map(|m| m.node)
-            .eq(known.iter().map(|m| m.node));
+            .eq(current_voters.iter().map(|m| m.node));
         // Without elections there are no heartbeats, so reachability is unknown.
         if is_same || !options.elections {
             return None;
         }
-        let coming = Configuration::of(next, Index::ZERO, options);
+        let next_configuration = Configuration::new(next, Index::ZERO, options);
         let mut voters = voters.iter().map(|member| member.node);
-        if !coming.can_decide(|voter| self.hears(voter)) {
-            return voters.find(|voter| !self.hears(*voter));
+        if !next_configuration.can_decide(|voter| self.is_responsive(voter)) {
+            return voters.find(|voter| !self.is_responsive(*voter));
         }
         let is_behind = |voter| !self.keeps_up(voter);
-        if coming.has_enough(coming.quorums.phase1_size(), is_behind) {
+        if next_configuration.has_enough(next_configuration.quorums.phase1_size(), is_behind) {
             return voters.find(|voter| is_behind(*voter));
         }
         None
@@ -247,9 +247,9 @@ impl MultiPaxos {
     /// may have come from the node's previous disk.
     fn is_caught_up(&self, node: NodeId) -> bool {
         let (admitted, _) = self.group.newest();
-        let known = self.heartbeats.chosen_at(node);
-        known.is_some_and(|known| {
-            known >= admitted && known.0 + self.config.options.alpha >= self.chosen.0
+        let peer_chosen = self.heartbeats.chosen_at(node);
+        peer_chosen.is_some_and(|peer_chosen| {
+            peer_chosen >= admitted && peer_chosen.0 + self.config.options.alpha >= self.chosen.0
         })
     }
 

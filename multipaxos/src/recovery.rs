@@ -26,7 +26,7 @@ pub(crate) struct Recovery {
     slots: Slots,
     chosen: Index,
     /// Records about chosen slots that follow a snapshot whose record has not been replayed yet.
-    early: Vec<Known>,
+    early: Vec<ChosenEvidence>,
     /// The highest slot that `early` concerns.
     early_through: Index,
     snapshot: Option<Box<Manifest>>,
@@ -34,7 +34,7 @@ pub(crate) struct Recovery {
 }
 
 /// A record about chosen entries.
-enum Known {
+enum ChosenEvidence {
     /// These entries, which are in that record, are chosen.
     Learned(Run, Lsn),
     /// The accepted values up to this slot are chosen.
@@ -65,7 +65,8 @@ impl Recovery {
         if let Record::Accepted { run, .. } | Record::Kept { run, .. } | Record::Learned { run } =
             &record
         {
-            self.marks.wrote(lsn, run.last(), run.payload_bytes());
+            self.marks
+                .record_write(lsn, run.last(), run.payload_bytes());
         }
         match record {
             Record::Promised { ballot } => self.promise(lsn, ballot)?,
@@ -79,8 +80,8 @@ impl Recovery {
                 self.put(ballot, &run, lsn);
             }
             Record::Kept { ballot, run } => self.put(ballot, &run, lsn),
-            Record::Learned { run } => self.note_chosen(Known::Learned(run, lsn)),
-            Record::Chosen { through } => self.note_chosen(Known::Chosen(through)),
+            Record::Learned { run } => self.note_chosen(ChosenEvidence::Learned(run, lsn)),
+            Record::Chosen { through } => self.note_chosen(ChosenEvidence::Chosen(through)),
             Record::Snapshot { manifest } => self.restore(manifest),
         }
         self.slots.evict(self.slots.last(), lsn);
@@ -101,33 +102,35 @@ impl Recovery {
     /// Applies a record about chosen entries. The record of the preceding snapshot may have been
     /// released and rewritten later in the log. This record is then deferred until that one,
     /// because its slots may still hold values that were not chosen.
-    fn note_chosen(&mut self, known: Known) {
+    fn note_chosen(&mut self, evidence: ChosenEvidence) {
         let next = self.chosen.next();
-        let follows = match &known {
-            Known::Learned(run, _) => run.first() <= next,
-            Known::Chosen(through) => *through <= self.slots.filled_through(next, *through),
+        let follows = match &evidence {
+            ChosenEvidence::Learned(run, _) => run.first() <= next,
+            ChosenEvidence::Chosen(through) => {
+                *through <= self.slots.filled_through(next, *through)
+            }
         };
-        match known {
-            known if !follows || !self.early.is_empty() => {
-                let last = match &known {
-                    Known::Learned(run, _) => run.last(),
-                    Known::Chosen(through) => *through,
+        match evidence {
+            evidence if !follows || !self.early.is_empty() => {
+                let last = match &evidence {
+                    ChosenEvidence::Learned(run, _) => run.last(),
+                    ChosenEvidence::Chosen(through) => *through,
                 };
                 self.early_through = self.early_through.max(last);
                 // Any number of records may come before the snapshot's, so keep no payloads.
                 let is_limited = self.slots.eviction().bytes_max() < usize::MAX;
-                self.early.push(match known {
-                    Known::Learned(run, lsn) if is_limited => {
-                        Known::Learned(Eviction::placeholder_for(run, lsn), lsn)
+                self.early.push(match evidence {
+                    ChosenEvidence::Learned(run, lsn) if is_limited => {
+                        ChosenEvidence::Learned(Eviction::placeholder_for(run, lsn), lsn)
                     }
-                    known => known,
+                    evidence => evidence,
                 });
             }
-            Known::Learned(run, lsn) => {
+            ChosenEvidence::Learned(run, lsn) => {
                 self.put(run.epoch().ballot(), &run, lsn);
                 self.chosen = self.chosen.max(run.last());
             }
-            Known::Chosen(through) => self.chosen = self.chosen.max(through),
+            ChosenEvidence::Chosen(through) => self.chosen = self.chosen.max(through),
         }
     }
 
@@ -142,15 +145,15 @@ impl Recovery {
         if first > self.early_through {
             return;
         }
-        self.early.retain_mut(|known| match known {
-            Known::Learned(run, _) => match run.cut(run.first()..first) {
+        self.early.retain_mut(|evidence| match evidence {
+            ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first) {
                 Some(before) => {
                     *run = before;
                     true
                 }
                 None => false,
             },
-            Known::Chosen(through) => {
+            ChosenEvidence::Chosen(through) => {
                 *through = first.previous().min(*through);
                 true
             }
@@ -170,8 +173,8 @@ impl Recovery {
         self.chosen = self.chosen.max(manifest.index);
         self.slots.compact(manifest.index, manifest.epoch);
         self.snapshot = Some(manifest);
-        for known in core::mem::take(&mut self.early) {
-            self.note_chosen(known);
+        for evidence in core::mem::take(&mut self.early) {
+            self.note_chosen(evidence);
         }
     }
 
@@ -182,9 +185,9 @@ impl Recovery {
             Some(manifest) => Group::restored(manifest, options),
             None => Group::new(self.config.members.clone(), options),
         };
-        let known = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
+        let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         self.slots
-            .memberships(known.next(), chosen, |entry, members| {
+            .memberships(snapshot_index.next(), chosen, |entry, members| {
                 group.decide(entry, members, options);
             });
         group.chosen(chosen);
@@ -220,7 +223,7 @@ impl Recovery {
             delivered_index: base,
             chosen_recorded: chosen,
             leader_chosen: Index::ZERO,
-            ahead: (Index::ZERO, NodeId(0)),
+            peer_ahead: (Index::ZERO, NodeId(0)),
             catch_up: crate::replica::CatchUp::new(),
             deferred: Vec::new(),
             acknowledge: None,

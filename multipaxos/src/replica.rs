@@ -23,7 +23,7 @@ const REMINDERS_MAX: u8 = 4;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CatchUp {
     /// The last fetch requested the slots after this one.
-    asked_after: Option<Index>,
+    fetched_after: Option<Index>,
     /// Whether entries have arrived since the last heartbeat round.
     pub(crate) arrived: bool,
     pub(crate) backoff: Backoff,
@@ -34,7 +34,7 @@ pub(crate) struct CatchUp {
 impl CatchUp {
     pub(crate) const fn new() -> Self {
         Self {
-            asked_after: None,
+            fetched_after: None,
             arrived: false,
             backoff: Backoff::new(FETCH_RETRY_ROUNDS),
             reminders: 0,
@@ -78,8 +78,8 @@ impl MultiPaxos {
 
     /// Notes that `peer` knows the slots up to `chosen` to be chosen.
     pub(crate) fn note_ahead(&mut self, peer: NodeId, chosen: Index) {
-        if chosen > self.ahead.0 {
-            self.ahead = (chosen, peer);
+        if chosen > self.peer_ahead.0 {
+            self.peer_ahead = (chosen, peer);
         }
     }
 
@@ -91,18 +91,18 @@ impl MultiPaxos {
             return;
         }
         // A peer's report is valid for one round only, because the peer may have failed since.
-        let (ahead, who) = core::mem::take(&mut self.ahead);
+        let (ahead, peer_ahead) = core::mem::take(&mut self.peer_ahead);
         if arrived {
             self.catch_up.reminders = 0;
         }
         // Do not fetch from a leader that this node cannot hear.
-        let hears = !self.config.options.elections
+        let is_leader_reachable = !self.config.options.elections
             || self.heartbeats.chosen_at(self.promised.node).is_some();
         let backoff = &mut self.catch_up.backoff;
-        if self.leader_chosen > self.chosen && hears {
+        if self.leader_chosen > self.chosen && is_leader_reachable {
             // The leader sends its chosen index after the accepts, so the missing slots will not
             // arrive unless fetched.
-            if self.catch_up.asked_after != Some(self.chosen) {
+            if self.catch_up.fetched_after != Some(self.chosen) {
                 backoff.answered();
             } else if !backoff.is_due() {
                 return;
@@ -113,7 +113,7 @@ impl MultiPaxos {
             if arrived {
                 backoff.answered();
             } else if backoff.is_due() {
-                self.remind_leader_or_fetch(who, ahead, effects);
+                self.remind_leader_or_fetch(peer_ahead, ahead, effects);
             }
         }
     }
@@ -121,29 +121,34 @@ impl MultiPaxos {
     /// A fetch would duplicate accepts that are merely slow. A follower that hears its leader sends
     /// an empty fetch as a reminder instead. The leader then repeats its chosen index behind those
     /// accepts, which shows whether they were lost.
-    fn remind_leader_or_fetch(&mut self, peer: NodeId, known: Index, effects: &mut Effects<Self>) {
+    fn remind_leader_or_fetch(
+        &mut self,
+        peer: NodeId,
+        known_chosen: Index,
+        effects: &mut Effects<Self>,
+    ) {
         if self.catch_up.reminders >= REMINDERS_MAX
             || !self.heartbeats.confirmed_by_leader(self.promised)
         {
-            return self.fetch(peer, known, effects);
+            return self.fetch(peer, known_chosen, effects);
         }
         self.catch_up.reminders += 1;
         let (after, through) = (self.chosen, self.chosen);
         effects.send(self.promised.node, Message::Fetch { after, through });
     }
 
-    fn fetch(&mut self, peer: NodeId, known: Index, effects: &mut Effects<Self>) {
+    fn fetch(&mut self, peer: NodeId, known_chosen: Index, effects: &mut Effects<Self>) {
         let after = self.chosen;
         // Fetch only the gap: later slots accepted under the leader's ballot need not be resent.
-        let beyond = if known <= self.leader_chosen {
-            let held = self.slots.first_under(self.promised, after.next());
-            held.map_or(known, Index::previous)
+        let gap_end = if known_chosen <= self.leader_chosen {
+            let first_accepted = self.slots.first_under(self.promised, after.next());
+            first_accepted.map_or(known_chosen, Index::previous)
         } else {
-            known
+            known_chosen
         };
-        let through = known.min(beyond);
+        let through = known_chosen.min(gap_end);
         if through > after && peer != self.config.node {
-            self.catch_up.asked_after = Some(after);
+            self.catch_up.fetched_after = Some(after);
             effects.send(peer, Message::Fetch { after, through });
         }
     }
@@ -173,12 +178,12 @@ impl MultiPaxos {
         }
         let mut runs = Vec::new();
         let (mut next, end) = (after.next(), through.min(self.chosen));
-        let mut room = self.config.options.append_bytes_max;
+        let mut budget = self.config.options.append_bytes_max;
         while next <= end
-            && let Some(run) = self.slots.gather(next, end, room)
-            && (runs.is_empty() || run.payload_bytes() <= room)
+            && let Some(run) = self.slots.gather(next, end, budget)
+            && (runs.is_empty() || run.payload_bytes() <= budget)
         {
-            room -= run.payload_bytes().min(room);
+            budget -= run.payload_bytes().min(budget);
             next = run.last().next();
             runs.push(run);
         }
@@ -214,15 +219,15 @@ impl MultiPaxos {
         }
     }
 
-    /// Stores the entries of `run` that are chosen, up to `known`, if they extend the local chosen
-    /// prefix. They are durable on a quorum, so a lazy record is enough unless they replace other
-    /// values: see [`deliver_chosen`](Self::deliver_chosen).
-    pub(crate) fn learn(&mut self, run: Run, known: Index, effects: &mut Effects<Self>) {
+    /// Stores the entries of `run` that are chosen, up to `known_chosen`, if they extend the local
+    /// chosen prefix. They are durable on a quorum, so a lazy record is enough unless they replace
+    /// other values: see [`deliver_chosen`](Self::deliver_chosen).
+    pub(crate) fn learn(&mut self, run: Run, known_chosen: Index, effects: &mut Effects<Self>) {
         let next = self.chosen.next();
         if run.first() > next {
             return;
         }
-        let Some(run) = run.cut(next..known.next()) else {
+        let Some(run) = run.cut(next..known_chosen.next()) else {
             return;
         };
         // Record the chosen prefix first, so that recovery finds no gap before the learned run.
@@ -238,7 +243,7 @@ impl MultiPaxos {
         } else {
             effects.persist_lazily(record)
         };
-        self.marks.wrote(lsn, last, run.payload_bytes());
+        self.marks.record_write(lsn, last, run.payload_bytes());
         self.slots.put_written(run.epoch().ballot(), run, lsn);
         self.chosen_recorded = last;
         self.advance_to(last);

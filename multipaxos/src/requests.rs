@@ -1,7 +1,7 @@
 //! Cancels and rejects the requests pending at a leader.
 
 use crate::{
-    leader::{Leader, Proposed},
+    leader::{Leader, PendingProposal},
     node::MultiPaxos,
 };
 use alloc::vec::Vec;
@@ -13,8 +13,8 @@ use consensus_core::{
 /// Reports that a request was definitely not executed. This depends on no disk write, so the
 /// application can look for the leader even while this node's disk hangs.
 pub(crate) fn reject(token: Option<Token>, reason: Reason, effects: &mut Effects<MultiPaxos>) {
-    let why = Early::Authority(Lsn::ZERO);
-    effects.emit_early(Event::Rejected { token, reason }, why);
+    let justification = Early::Authority(Lsn::ZERO);
+    effects.emit_early(Event::Rejected { token, reason }, justification);
 }
 
 impl Leader {
@@ -23,11 +23,12 @@ impl Leader {
     pub(crate) fn cancel(&mut self, token: Token) {
         self.reads.cancel(token);
         let proposed = self.proposed.iter_mut().map(|proposed| match proposed {
-            Proposed::Commands(held, _) | Proposed::Members(held, _) => held,
+            PendingProposal::Commands(pending_token, _)
+            | PendingProposal::Members(pending_token, _) => pending_token,
         });
         let transfer = self.transfer.iter_mut().map(|transfer| &mut transfer.token);
-        for held in proposed.chain(transfer) {
-            held.take_if(|held| *held == token);
+        for pending_token in proposed.chain(transfer) {
+            pending_token.take_if(|pending_token| *pending_token == token);
         }
     }
 
@@ -39,7 +40,9 @@ impl Leader {
             .proposed
             .drain(..)
             .filter_map(|proposed| match proposed {
-                Proposed::Commands(token, _) | Proposed::Members(token, _) => token.map(Some),
+                PendingProposal::Commands(token, _) | PendingProposal::Members(token, _) => {
+                    token.map(Some)
+                }
             });
         let proposals: Vec<_> = tokens.collect();
         let reads = self.reads.take_all().into_iter().map(Some);

@@ -38,8 +38,8 @@ pub(crate) const fn number(round: u64) -> u64 {
 }
 
 /// Extracts a quorum size from a round. Zero encodes the default, a majority.
-const fn size_in(round: u64, place: u32) -> Option<usize> {
-    match round >> place & SIZE_MAX {
+const fn size_in(round: u64, shift: u32) -> Option<usize> {
+    match round >> shift & SIZE_MAX {
         0 => None,
         size => Some(size as usize),
     }
@@ -85,20 +85,20 @@ impl MultiPaxos {
         if alpha_in(options.marked(0)) != alpha_in(round) {
             return false;
         }
-        let theirs = (size_in(round, PHASE1), size_in(round, PHASE2));
-        let ours = (options.phase1, options.phase2);
+        let peer_sizes = (size_in(round, PHASE1), size_in(round, PHASE2));
+        let own_sizes = (options.phase1, options.phase2);
         // One node may configure a majority explicitly while the other uses the default.
-        ours == theirs
+        own_sizes == peer_sizes
             || self.group.active().iter().all(|c| {
-                let theirs = quorums_of(c.quorums.members().clone(), theirs);
-                theirs == c.quorums
+                let peer_quorums = quorums_of(c.quorums.members().clone(), peer_sizes);
+                peer_quorums == c.quorums
             })
     }
 
     /// A warning for the operator if any member has different settings.
     pub(crate) fn settings_differ(&self) -> Option<String> {
         let others = self.heartbeats.others.iter();
-        let others = others.filter(|node| self.heartbeats.knows(**node));
+        let others = others.filter(|node| self.heartbeats.has_peer(**node));
         let others: Vec<_> = others.map(ToString::to_string).collect();
         (!others.is_empty()).then(|| {
             format!(
@@ -114,6 +114,6 @@ impl MultiPaxos {
     pub(crate) fn is_from_mismatched_peer(&self, from: NodeId, message: &Message) -> bool {
         !self.heartbeats.others.is_empty()
             && self.heartbeats.others.contains(&from)
-            && (message.led_by().is_some() || matches!(message, Message::Prepare { .. }))
+            && (message.leader_ballot().is_some() || matches!(message, Message::Prepare { .. }))
     }
 }

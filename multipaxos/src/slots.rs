@@ -111,8 +111,8 @@ impl Slots {
     /// so this gallops from the back and then binary-searches.
     #[inline]
     fn position(&self, index: Index) -> usize {
-        if let Some(back) = self.runs.back()
-            && back.run.first() <= index
+        if let Some(last_run) = self.runs.back()
+            && last_run.run.first() <= index
             && index <= self.last
         {
             return self.runs.len() - 1;
@@ -171,8 +171,8 @@ impl Slots {
     #[inline]
     pub(crate) fn conflicts_with(&self, run: &Run) -> bool {
         run.first() <= self.last && {
-            let later = self.runs.range(self.position(run.first())..);
-            let mut overlapping = later.take_while(|old| old.run.first() <= run.last());
+            let following = self.runs.range(self.position(run.first())..);
+            let mut overlapping = following.take_while(|old| old.run.first() <= run.last());
             overlapping.any(|old| old.run.epoch() != run.epoch())
         }
     }
@@ -206,22 +206,27 @@ impl Slots {
         let start = self.position(first);
         self.last = self.last.max(last);
         let mut end = start;
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         while let Some(old) = self.runs.get(end)
             && old.run.first() <= last
         {
             self.bytes -= old.run.payload_bytes();
             self.eviction.removed(&old.run);
-            kept.push(old.clone());
+            retained.push(old.clone());
             end += 1;
         }
         let mut parts = Vec::new();
         let piece =
             |old: &Accepted, from, to| old.run.cut(from..to).map(|run| Accepted { run, ..*old });
-        parts.extend(kept.first().and_then(|old| piece(old, Index::ZERO, first)));
+        parts.extend(
+            retained
+                .first()
+                .and_then(|old| piece(old, Index::ZERO, first)),
+        );
         parts.push(Accepted { ballot, run, lsn });
         parts.extend(
-            kept.last()
+            retained
+                .last()
                 .and_then(|old| piece(old, last.next(), old.run.last().next())),
         );
         self.bytes += parts.iter().map(|p| p.run.payload_bytes()).sum::<usize>();
@@ -236,7 +241,10 @@ impl Slots {
     pub(crate) fn put_higher(&mut self, ballot: Ballot, run: &Run) {
         let mut first = run.first();
         while first <= run.last() {
-            let yields = |index| self.at(index).is_none_or(|held| held.ballot < ballot);
+            let yields = |index| {
+                self.at(index)
+                    .is_none_or(|existing| existing.ballot < ballot)
+            };
             let same = yields(first);
             let mut end = first.next();
             while end <= run.last() && yields(end) == same {
@@ -275,12 +283,12 @@ impl Slots {
         limit: Index,
         counts: impl Fn(&Accepted) -> bool,
     ) -> Index {
-        if let Some(back) = self.runs.back()
-            && back.run.first() == first
+        if let Some(last_run) = self.runs.back()
+            && last_run.run.first() == first
             && first <= limit
-            && counts(back)
+            && counts(last_run)
         {
-            return back.run.last().min(limit);
+            return last_run.run.last().min(limit);
         }
         let mut next = first;
         let start = self.position(first);
@@ -296,7 +304,7 @@ impl Slots {
     /// Calls `f` for each run in `from..=to`, trimmed to that range. An evicted run has no
     /// payloads.
     #[inline]
-    pub(crate) fn each(&self, from: Index, to: Index, mut f: impl FnMut(Ballot, &Run)) {
+    pub(crate) fn for_each_run(&self, from: Index, to: Index, mut f: impl FnMut(Ballot, &Run)) {
         if let Some(Accepted { ballot, run, .. }) = self.runs.back()
             && run.first() == from
             && run.last() == to
@@ -330,7 +338,7 @@ impl Slots {
         if self.eviction.reaches(from) {
             return self.eviction.deliver(&self.runs, (from, to), deliver);
         }
-        self.each(from, to, |_, run| deliver(run.clone()));
+        self.for_each_run(from, to, |_, run| deliver(run.clone()));
         to
     }
 
@@ -421,13 +429,13 @@ impl Slots {
                 && first.kind() == EntryKind::Command
                 && bytes <= bytes_max
         };
-        let more = self.runs.range(next..).take_while(fits).count();
-        if more == 0 {
+        let extra_count = self.runs.range(next..).take_while(fits).count();
+        if extra_count == 0 {
             return first;
         }
         let mut all = Commands::default();
         first.iter().for_each(|payload| all.push(payload));
-        for accepted in self.runs.range(next..next + more) {
+        for accepted in self.runs.range(next..next + extra_count) {
             accepted.run.iter().for_each(|payload| all.push(payload));
         }
         all.place(Place {

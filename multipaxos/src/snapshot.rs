@@ -31,7 +31,7 @@ const RETAINED_BYTES_MIN: usize = 16 << 20;
 /// An outgoing snapshot transfer. Switching to a newer snapshot would waste the part that has
 /// already arrived.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Sending {
+pub(crate) struct SnapshotTransfer {
     pub(crate) to: NodeId,
     manifest: Box<Manifest>,
     /// The highest offset that has arrived.
@@ -66,11 +66,11 @@ impl MultiPaxos {
             let id = sending.manifest.id;
             sending.to != to || !id.is_checkpoint() || Some(id) == newest
         });
-        let known = self.sending.iter().position(|sending| sending.to == to);
-        let place = match known {
-            Some(place) => place,
+        let existing = self.sending.iter().position(|sending| sending.to == to);
+        let position = match existing {
+            Some(position) => position,
             None => {
-                self.sending.push(Sending {
+                self.sending.push(SnapshotTransfer {
                     to,
                     manifest: self.snapshot.clone()?,
                     bytes: 0,
@@ -82,7 +82,7 @@ impl MultiPaxos {
                 self.sending.len() - 1
             }
         };
-        let sending = &mut self.sending[place];
+        let sending = &mut self.sending[position];
         if core::mem::take(&mut sending.is_due) {
             let manifest = sending.manifest.clone();
             effects.emit(Event::SendSnapshot { to, manifest });
@@ -104,9 +104,9 @@ impl MultiPaxos {
         // snapshot are trimmed, the others are useless to the receiver.
         let is_kept = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);
-            let most = self.config.options.keep_bytes.saturating_mul(4);
+            let bytes_max = self.config.options.keep_bytes.saturating_mul(4);
             *last >= self.slots.base()
-                && self.slots.bytes() <= most.max(size).max(RETAINED_BYTES_MIN)
+                && self.slots.bytes() <= bytes_max.max(size).max(RETAINED_BYTES_MIN)
         };
         needed
             .filter(is_kept)
@@ -193,8 +193,10 @@ impl MultiPaxos {
             effects.persist(Record::Snapshot { manifest });
             return self.send_awaited_snapshot(effects);
         }
-        let known = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
-        if manifest.index <= known.max(self.slots.base()) || manifest.index > self.delivered_index {
+        let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
+        if manifest.index <= snapshot_index.max(self.slots.base())
+            || manifest.index > self.delivered_index
+        {
             return;
         }
         // A node that joined later is configured with some members to contact, and no entry holds the
@@ -221,9 +223,15 @@ impl MultiPaxos {
     /// Sends the new full snapshot to the nodes for which there was only a checkpoint. Waiting for
     /// their next request would let another checkpoint replace it first.
     fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
-        let waits =
-            |sending: &&Sending| sending.manifest.id.is_checkpoint() && sending.reached.is_none();
-        while let Some(to) = self.sending.iter().find(waits).map(|sending| sending.to) {
+        let awaits_snapshot = |sending: &&SnapshotTransfer| {
+            sending.manifest.id.is_checkpoint() && sending.reached.is_none()
+        };
+        while let Some(to) = self
+            .sending
+            .iter()
+            .find(awaits_snapshot)
+            .map(|sending| sending.to)
+        {
             self.send_snapshot(to, effects);
         }
     }
@@ -243,17 +251,17 @@ impl MultiPaxos {
             true => window.holds_through(self.heartbeats.reported(window.peer)),
             false => window.through,
         });
-        let behind = reached.min().unwrap_or(covered);
+        let slowest = reached.min().unwrap_or(covered);
         let mut through = covered;
-        let mut kept = 0;
+        let mut kept_bytes = 0;
         for accepted in self
             .slots
             .runs()
             .rev()
             .skip_while(|accepted| accepted.run.first() > covered)
         {
-            kept += accepted.run.payload_bytes();
-            if kept > self.config.options.keep_bytes || behind >= accepted.run.last() {
+            kept_bytes += accepted.run.payload_bytes();
+            if kept_bytes > self.config.options.keep_bytes || slowest >= accepted.run.last() {
                 break;
             }
             through = accepted.run.first().previous();
@@ -271,9 +279,12 @@ impl MultiPaxos {
         if manifest.index <= self.chosen || matches!(self.role, Role::Leader(_)) {
             return;
         }
-        let coming = manifest.coming.iter().map(|(_, members)| members);
+        let upcoming = manifest.coming.iter().map(|(_, members)| members);
         // Only a broken or hostile peer sends a snapshot of a group without a valid set of voters.
-        if !coming.chain([&manifest.members]).all(Membership::is_sound) {
+        if !upcoming
+            .chain([&manifest.members])
+            .all(Membership::is_sound)
+        {
             return;
         }
         effects.persist(Record::Snapshot {

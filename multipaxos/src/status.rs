@@ -68,7 +68,7 @@ impl Status {
             matched: peer.through,
             next: peer.next,
             snapshot: node.is_sending_to(peer.node),
-            active: has_heartbeats.then(|| node.hears(peer.node)),
+            active: has_heartbeats.then(|| node.is_responsive(peer.node)),
         };
         LogView {
             role: match self.role {

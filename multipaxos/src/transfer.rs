@@ -23,7 +23,7 @@ pub(crate) struct LeadershipTransfer {
     pub(crate) token: Option<Token>,
     to: NodeId,
     /// The target has been asked to campaign.
-    is_asked: bool,
+    is_target_notified: bool,
     /// Heartbeat rounds that are left.
     rounds: u8,
 }
@@ -37,8 +37,9 @@ pub(crate) fn best_transfer_target(
 ) -> Option<NodeId> {
     // Without elections there are no heartbeats, so assume that every peer is reachable.
     let is_responsive = |peer| !options.elections || heartbeats.chosen_at(peer).is_some();
-    let able = windows.iter().filter(|w| w.votes && is_responsive(w.peer));
-    able.max_by_key(|w| (heartbeats.chosen_at(w.peer), w.through))
+    let eligible = windows.iter().filter(|w| w.votes && is_responsive(w.peer));
+    eligible
+        .max_by_key(|w| (heartbeats.chosen_at(w.peer), w.through))
         .map(|w| w.peer)
 }
 
@@ -81,7 +82,7 @@ impl MultiPaxos {
         leader.transfer = Some(LeadershipTransfer {
             token: Some(token),
             to: target,
-            is_asked: false,
+            is_target_notified: false,
             rounds: ROUNDS,
         });
         // Wait for a lagging target: while it caught up as a candidate, no command would be served.
@@ -97,7 +98,7 @@ impl MultiPaxos {
         if let Role::Leader(leader) = &mut self.role
             && let Some(transfer) = &mut leader.transfer
         {
-            (transfer.is_asked, transfer.rounds) = (true, ROUNDS);
+            (transfer.is_target_notified, transfer.rounds) = (true, ROUNDS);
             leader.lease.give_up();
             let message = Message::Succeed { ballot };
             effects.send_early(transfer.to, message, Early::Authority(authority));
@@ -115,7 +116,7 @@ impl MultiPaxos {
         };
         transfer.rounds -= 1;
         if transfer.rounds > 0 {
-            let (target, is_asked) = (transfer.to, transfer.is_asked);
+            let (target, is_asked) = (transfer.to, transfer.is_target_notified);
             if !is_asked && self.keeps_up(target) {
                 self.ask_target_to_campaign(effects);
             }
@@ -142,7 +143,7 @@ impl MultiPaxos {
             && ballot < self.promised
         {
             promises.released = ballot;
-            return self.ask_promises(effects);
+            return self.send_prepares(effects);
         }
         if self.accepts_leader(from, ballot, effects)
             && matches!(self.role, Role::Follower)

@@ -8,7 +8,7 @@ const SILENT_ROUNDS: u8 = 2;
 
 /// An accept in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Flight {
+struct InFlightAccept {
     first: Index,
     last: Index,
     bytes: usize,
@@ -42,7 +42,7 @@ pub(crate) struct Window {
     /// Lost ranges, which are resent before new slots.
     missing: Vec<(Index, Index)>,
     /// Accepts in flight, in send order.
-    inflight: VecDeque<Flight>,
+    inflight: VecDeque<InFlightAccept>,
     inflight_bytes: usize,
     /// Whether `inflight` may include retransmissions, and so be out of slot order.
     resends: bool,
@@ -121,7 +121,7 @@ impl Window {
             false => self
                 .inflight
                 .iter()
-                .filter(|flight| flight.is_split)
+                .filter(|accept| accept.is_split)
                 .count(),
         };
         if self.inflight.len() - splits >= accepts_max || self.inflight_bytes >= bytes_max {
@@ -139,7 +139,7 @@ impl Window {
         } else {
             self.resent(last);
         }
-        self.inflight.push_back(Flight {
+        self.inflight.push_back(InFlightAccept {
             first,
             last,
             bytes,
@@ -207,10 +207,10 @@ impl Window {
             self.through = self.through.max(last);
             self.islands.remove(0);
         }
-        while let Some(flight) = self.inflight.front()
-            && flight.last <= self.through
+        while let Some(accept) = self.inflight.front()
+            && accept.last <= self.through
         {
-            self.inflight_bytes -= flight.bytes;
+            self.inflight_bytes -= accept.bytes;
             self.inflight.pop_front();
         }
         self.next = self.next.max(self.through.next());
@@ -230,7 +230,7 @@ impl Window {
     }
 
     /// Whether all of `first..=last` is accepted or chosen.
-    fn has(&self, first: Index, last: Index) -> bool {
+    fn covers(&self, first: Index, last: Index) -> bool {
         let mut islands = self.islands.iter();
         last <= self.through || islands.any(|island| island.0 <= first && last <= island.1)
     }
@@ -239,20 +239,20 @@ impl Window {
     /// earlier as overtaken.
     #[cold]
     fn find_overtaken(&mut self) {
-        let flights = core::mem::take(&mut self.inflight);
-        let arrived = |flight: &Flight| self.has(flight.first, flight.last);
-        let newest = flights.iter().rposition(arrived);
+        let in_flight = core::mem::take(&mut self.inflight);
+        let arrived = |accept: &InFlightAccept| self.covers(accept.first, accept.last);
+        let newest = in_flight.iter().rposition(arrived);
         let newest = newest.unwrap_or(0);
-        let left = flights.into_iter().enumerate();
-        let left = left.filter(|(_, flight)| !arrived(flight));
-        let left: VecDeque<_> = left
-            .map(|(place, flight)| Flight {
-                overtaken: flight.overtaken || place < newest,
-                ..flight
+        let unacknowledged = in_flight.into_iter().enumerate();
+        let unacknowledged = unacknowledged.filter(|(_, accept)| !arrived(accept));
+        let unacknowledged: VecDeque<_> = unacknowledged
+            .map(|(position, accept)| InFlightAccept {
+                overtaken: accept.overtaken || position < newest,
+                ..accept
             })
             .collect();
-        self.inflight = left;
-        self.inflight_bytes = self.inflight.iter().map(|flight| flight.bytes).sum();
+        self.inflight = unacknowledged;
+        self.inflight_bytes = self.inflight.iter().map(|accept| accept.bytes).sum();
         self.resends &= !self.inflight.is_empty();
     }
 
@@ -260,8 +260,8 @@ impl Window {
     /// them another way.
     #[inline]
     pub(crate) fn skip(&mut self, base: Index) {
-        let gone = |(first, _): &(Index, Index)| *first <= base;
-        if self.next <= base || self.missing.first().is_some_and(gone) {
+        let is_compacted = |(first, _): &(Index, Index)| *first <= base;
+        if self.next <= base || self.missing.first().is_some_and(is_compacted) {
             self.assume(base);
             self.reach(base);
         }
@@ -276,8 +276,8 @@ impl Window {
             self.backoff = Backoff::new(SILENT_ROUNDS);
             return;
         }
-        if self.inflight.iter().any(|flight| flight.overtaken) {
-            self.lose(chosen, |flight| flight.overtaken);
+        if self.inflight.iter().any(|accept| accept.overtaken) {
+            self.lose(chosen, |accept| accept.overtaken);
         }
         if moved {
             self.backoff.answered();
@@ -301,10 +301,10 @@ impl Window {
     /// Queues the last slot of the `newest` accept for retransmission. Its other slots stay in
     /// flight: on a slow link, a copy of the whole accept would delay the next one in turn.
     #[cold]
-    fn probe(&mut self, newest: Flight, chosen: Index) {
+    fn probe(&mut self, newest: InFlightAccept, chosen: Index) {
         let mut probe = newest;
         if newest.first < newest.last
-            && !self.has(newest.last, newest.last)
+            && !self.covers(newest.last, newest.last)
             && let Some(remainder) = self.inflight.back_mut()
         {
             // The probe takes all the bytes along, or a full window would have no room for it.
@@ -313,35 +313,36 @@ impl Window {
             probe.first = newest.last;
             self.inflight.push_back(probe);
         }
-        self.lose(chosen, |flight| *flight == probe);
+        self.lose(chosen, |accept| *accept == probe);
     }
 
     /// Declares the matching accepts lost. Their chosen slots count as accepted, and the rest are
     /// queued for retransmission.
     #[cold]
-    fn lose(&mut self, chosen: Index, is_lost: impl Fn(&Flight) -> bool) {
-        let flights = core::mem::take(&mut self.inflight);
-        let (lost, kept): (VecDeque<_>, VecDeque<_>) = flights.into_iter().partition(is_lost);
-        self.inflight = kept;
-        self.inflight_bytes = self.inflight.iter().map(|flight| flight.bytes).sum();
+    fn lose(&mut self, chosen: Index, is_lost: impl Fn(&InFlightAccept) -> bool) {
+        let in_flight = core::mem::take(&mut self.inflight);
+        let (lost, remaining): (VecDeque<_>, VecDeque<_>) =
+            in_flight.into_iter().partition(is_lost);
+        self.inflight = remaining;
+        self.inflight_bytes = self.inflight.iter().map(|accept| accept.bytes).sum();
         let islands = self.islands.clone();
-        for flight in lost {
-            let mut first = flight.first;
+        for accept in lost {
+            let mut first = accept.first;
             if first <= chosen {
-                self.assume(flight.last.min(chosen));
-                self.note(first, flight.last.min(chosen));
+                self.assume(accept.last.min(chosen));
+                self.note(first, accept.last.min(chosen));
                 first = chosen.next();
             }
-            let beyond = islands.iter().filter(|(_, end)| *end >= flight.first);
-            for (island, end) in beyond.copied() {
-                if first < island && first <= flight.last {
-                    let last = flight.last.min(island.previous());
+            let later_ranges = islands.iter().filter(|(_, end)| *end >= accept.first);
+            for (island, end) in later_ranges.copied() {
+                if first < island && first <= accept.last {
+                    let last = accept.last.min(island.previous());
                     self.miss(first, last);
                 }
                 first = first.max(end.next());
             }
-            if first <= flight.last {
-                self.miss(first, flight.last);
+            if first <= accept.last {
+                self.miss(first, accept.last);
             }
         }
     }
@@ -450,12 +451,12 @@ mod tests {
         window.accepted(Index(2), Index(2));
         window.tick(Index::ZERO, true);
         assert_eq!(resent(&mut window), [1]);
-        let mut again = Vec::new();
+        let mut retransmitted = Vec::new();
         for _ in 0..200 {
             window.tick(Index(2), true);
-            again.extend(resent(&mut window));
+            retransmitted.extend(resent(&mut window));
         }
-        assert!(again.contains(&10), "{again:?}");
+        assert!(retransmitted.contains(&10), "{retransmitted:?}");
     }
 
     /// The acceptor's heartbeat responses are lost or late, so nothing is resent.

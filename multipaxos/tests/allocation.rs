@@ -11,7 +11,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const LEADER: NodeId = NodeId(1);
 
 /// Three nodes, the first of which leads; applications keep nothing.
-fn led() -> Bare<MultiPaxos> {
+fn group_with_leader() -> Bare<MultiPaxos> {
     let options = Options {
         keep_bytes: 0,
         elections: false,
@@ -36,5 +36,5 @@ fn counters() -> [usize; 3] {
 }
 
 consensus_core::contract_tests! { replicated_log for MultiPaxos:
-    a_batch_of_any_size_is_one_allocation(led(), Timer::Heartbeat, counters);
+    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, counters);
 }

@@ -95,43 +95,43 @@ impl Cluster {
     }
 
     /// Delivers `input` to a node, and queues the messages that it sends.
-    fn take(&mut self, at: NodeId, input: Input<Paxos>, outbox: &mut Outbox<Paxos>) {
-        let sent = self.nodes[usize::from(at.0) - 1].take(input, outbox);
-        let sent = sent.into_iter().map(|(to, message)| (at, to, message));
+    fn take(&mut self, node_id: NodeId, input: Input<Paxos>, outbox: &mut Outbox<Paxos>) {
+        let sent = self.nodes[usize::from(node_id.0) - 1].take(input, outbox);
+        let sent = sent.into_iter().map(|(to, message)| (node_id, to, message));
         self.network.extend(sent);
     }
 
     /// Runs the operations concurrently, each at its node, and returns their outcomes in order.
-    fn all(&mut self, asked: &[(NodeId, Operation)]) -> Fallible<Vec<Outcome>> {
-        let mut answers = Vec::new();
-        for (at, operation) in asked {
+    fn all(&mut self, operations: &[(NodeId, Operation)]) -> Fallible<Vec<Outcome>> {
+        let mut responses = Vec::new();
+        for (node_id, operation) in operations {
             self.calls += 1;
             let call = Call {
                 id: CallId(self.calls),
-                client: ClientId(u128::from(at.0)),
+                client: ClientId(u128::from(node_id.0)),
                 sequence: Sequence(self.calls),
                 body: kv::encode(operation),
             };
             let mut outbox = Outbox::default();
-            let service = &mut self.nodes[usize::from(at.0) - 1].service;
+            let service = &mut self.nodes[usize::from(node_id.0) - 1].service;
             service.call(Time::ZERO, call, &mut outbox);
             for request in std::mem::take(&mut outbox.requests) {
-                self.take(*at, Input::Request(request), &mut outbox);
+                self.take(*node_id, Input::Request(request), &mut outbox);
             }
-            answers.append(&mut outbox.answers);
+            responses.append(&mut outbox.answers);
         }
-        while answers.len() < asked.len() {
-            let (at, input) = self.next().ok_or("nothing is left to happen")?;
+        while responses.len() < operations.len() {
+            let (node_id, input) = self.next().ok_or("nothing is left to happen")?;
             let mut outbox = Outbox::default();
-            self.take(at, input, &mut outbox);
-            answers.append(&mut outbox.answers);
+            self.take(node_id, input, &mut outbox);
+            responses.append(&mut outbox.answers);
         }
-        answers.sort_by_key(|(id, _)| id.0);
-        let outcome = |(id, answer): (CallId, Answer)| match answer {
+        responses.sort_by_key(|(id, _)| id.0);
+        let outcome = |(id, response): (CallId, Answer)| match response {
             Answer::Done(body) => Ok(Outcome::decode(body)?),
             other => Err(format!("call {} ended as {other:?}", id.0).into()),
         };
-        answers.into_iter().map(outcome).collect()
+        responses.into_iter().map(outcome).collect()
     }
 
     /// The next input: a queued message or, if there is none, a timer.
@@ -150,22 +150,22 @@ impl Cluster {
         cell: &str,
         values: &[(NodeId, &str)],
     ) -> Fallible<Vec<bool>> {
-        let insert = |(at, value): &(NodeId, &str)| {
+        let insert = |(node_id, value): &(NodeId, &str)| {
             let operation = Operation::CompareAndSet {
                 key: cell.to_owned().into(),
                 expected: Version::ZERO,
                 value: (*value).to_owned().into(),
             };
-            (*at, operation)
+            (*node_id, operation)
         };
-        let asked: Vec<_> = values.iter().map(insert).collect();
-        Ok(self.all(&asked)?.iter().map(is_written).collect())
+        let operations: Vec<_> = values.iter().map(insert).collect();
+        Ok(self.all(&operations)?.iter().map(is_written).collect())
     }
 
     /// The cell's version and value.
-    fn select(&mut self, at: NodeId, cell: &str) -> Fallible<(Version, String)> {
+    fn select(&mut self, node_id: NodeId, cell: &str) -> Fallible<(Version, String)> {
         let key = cell.to_owned().into();
-        match self.all(&[(at, Operation::Get { key })])?.remove(0) {
+        match self.all(&[(node_id, Operation::Get { key })])?.remove(0) {
             Outcome::Value { version, value, .. } => {
                 Ok((version, String::from_utf8_lossy(&value).into_owned()))
             }
@@ -175,10 +175,16 @@ impl Cluster {
 
     /// `UPDATE … SET cell = value IF cell = current`. Proposes the version after the one that it
     /// read, and retries from the read if another client has decided that version first.
-    fn update_if(&mut self, at: NodeId, cell: &str, current: &str, value: &str) -> Fallible<bool> {
+    fn update_if(
+        &mut self,
+        node_id: NodeId,
+        cell: &str,
+        current: &str,
+        value: &str,
+    ) -> Fallible<bool> {
         loop {
-            let (expected, found) = self.select(at, cell)?;
-            if expected == Version::ZERO || found != current {
+            let (expected, stored) = self.select(node_id, cell)?;
+            if expected == Version::ZERO || stored != current {
                 return Ok(false);
             }
             let update = Operation::CompareAndSet {
@@ -186,7 +192,7 @@ impl Cluster {
                 expected,
                 value: value.to_owned().into(),
             };
-            if is_written(&self.all(&[(at, update)])?[0]) {
+            if is_written(&self.all(&[(node_id, update)])?[0]) {
                 return Ok(true);
             }
         }

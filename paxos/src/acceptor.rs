@@ -54,23 +54,23 @@ pub(crate) struct Register {
     pub(crate) promised: Ballot,
     /// Invariant: accepted.version ≤ version.
     pub(crate) accepted: Option<(Version, Acceptance)>,
-    pub(crate) oldest: Oldest,
+    pub(crate) oldest: OldestRecord,
 }
 
 /// The LSN of the oldest record needed to rebuild a register. Ignored by `Eq` and `Hash`, because
 /// record numbers are not part of the register's logical state.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Oldest(pub(crate) Lsn);
+pub(crate) struct OldestRecord(pub(crate) Lsn);
 
-impl PartialEq for Oldest {
+impl PartialEq for OldestRecord {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Oldest {}
+impl Eq for OldestRecord {}
 
-impl hash::Hash for Oldest {
+impl hash::Hash for OldestRecord {
     fn hash<H: hash::Hasher>(&self, _: &mut H) {}
 }
 
@@ -125,7 +125,7 @@ impl Register {
     fn promise(&mut self, version: Version, ballot: Ballot, lsn: Lsn) {
         (self.version, self.promised) = (version, ballot);
         if self.accepted.is_none() {
-            self.oldest = Oldest(lsn);
+            self.oldest = OldestRecord(lsn);
         }
     }
 }
@@ -194,7 +194,7 @@ impl Paxos {
         if !planted!(self.config, AcceptDoesNotRaisePromise) {
             register.promised = ballot;
         }
-        register.oldest = Oldest(effects.persist(Record::Accepted {
+        register.oldest = OldestRecord(effects.persist(Record::Accepted {
             instance: instance.clone(),
             ballot,
             value,
@@ -234,19 +234,19 @@ impl Slots {
             }
             return Ok(());
         };
-        let held = register.accepted.as_ref();
-        if held
+        let accepted = register.accepted.as_ref();
+        if accepted
             .is_some_and(|(v, a)| (*v, a.ballot) == (instance.version, ballot) && a.value != value)
         {
             return Err("two values accepted under one ballot");
         }
-        if held.is_none_or(|(v, a)| (*v, a.ballot) <= (instance.version, ballot)) {
+        if accepted.is_none_or(|(v, a)| (*v, a.ballot) <= (instance.version, ballot)) {
             register.accepted = Some((instance.version, Acceptance { ballot, value }));
             // A crash may have cut off the promise record that followed a rewritten acceptance. The
             // older record of that higher promise is then still needed, so advance `oldest` only if
             // this acceptance covers the promise.
             if (register.version, register.promised) <= (instance.version, ballot) {
-                register.oldest = Oldest(lsn);
+                register.oldest = OldestRecord(lsn);
             }
         }
         if raise && (register.version, register.promised) < (instance.version, ballot) {

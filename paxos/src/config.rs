@@ -141,7 +141,7 @@ impl Config {
             ("running_max", options.running_max > 0),
             ("reclaim_step", options.reclaim_step > 0),
         ];
-        if let Some((field, _)) = positive.iter().find(|(_, holds)| !holds) {
+        if let Some((field, _)) = positive.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
         Ok(Self {

@@ -61,18 +61,18 @@ pub struct PaxosInvariants {
     seen: Vec<Option<u64>>,
     /// The last incarnation of each member whose recovered state was checked.
     started: Vec<Boot>,
-    judged: [u64; 8],
+    check_counts: [u64; 8],
 }
 
 impl PaxosInvariants {
     fn check(
         &mut self,
         property: Property,
-        holds: bool,
+        condition: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.judged[property as usize] += 1;
-        if holds {
+        self.check_counts[property as usize] += 1;
+        if condition {
             return Ok(());
         }
         Err(Violation {
@@ -83,10 +83,10 @@ impl PaxosInvariants {
 
     fn register(&mut self, key: &Key) -> &mut Register {
         if !self.registers.contains_key(key) {
-            let nothing = vec![(Version::ZERO, Ballot::ZERO); self.quorums.members().count()];
+            let no_promises = vec![(Version::ZERO, Ballot::ZERO); self.quorums.members().count()];
             let register = Register {
-                promised: nothing.clone(),
-                accepted: nothing,
+                promised: no_promises.clone(),
+                accepted: no_promises,
                 versions: BTreeMap::new(),
             };
             self.registers.insert(key.clone(), register);
@@ -117,11 +117,11 @@ impl PaxosInvariants {
         let Some(position) = self.quorums.members().position(node) else {
             return Ok(());
         };
-        let place = (instance.version, ballot);
+        let promise_key = (instance.version, ballot);
         let promised = &mut self.register(&instance.key).promised[position];
         let before = *promised;
-        *promised = before.max(place);
-        self.check(Property::PromiseMonotone, repeat || place >= before, || {
+        *promised = before.max(promise_key);
+        self.check(Property::PromiseMonotone, repeat || promise_key >= before, || {
             format!(
                 "acceptor {node} took {instance} at ballot {ballot} after promising {} of version {}",
                 before.1, before.0
@@ -165,14 +165,14 @@ impl PaxosInvariants {
         }
         let history = register.versions.entry(instance.version).or_default();
         let proposed = !all_seen || history.proposed.contains(value);
-        let held = history
+        let durable = history
             .acceptances
             .entry(ballot)
             .or_insert_with(|| (value.clone(), Tally::EMPTY));
-        let same = held.0 == *value;
-        let changed = held.1.add(quorums.members(), node);
+        let same = durable.0 == *value;
+        let changed = durable.1.add(quorums.members(), node);
         let mut other = None;
-        if same && quorums.is_phase2(held.1) {
+        if same && quorums.is_phase2(durable.1) {
             match &history.chosen {
                 None => history.chosen = Some((ballot, value.clone())),
                 Some((earlier, chosen)) if chosen != value => {
@@ -204,8 +204,8 @@ impl PaxosInvariants {
             key: instance.key.clone(),
             version: instance.version.previous(),
         };
-        let holds = before.version == Version::ZERO || self.is_chosen(&before);
-        self.check(Property::Succession, holds, || {
+        let is_valid = before.version == Version::ZERO || self.is_chosen(&before);
+        self.check(Property::Succession, is_valid, || {
             format!("node {node} began {instance} before {before} was chosen")
         })
     }
@@ -239,18 +239,18 @@ impl PaxosInvariants {
 
     /// Checks that a restarted acceptor's promises and acceptances are at least as high as any that
     /// it ever persisted, including those whose records were released or rewritten.
-    fn kept(&mut self, position: usize, state: &Paxos) -> Result<(), Violation> {
+    fn check_recovered(&mut self, position: usize, state: &Paxos) -> Result<(), Violation> {
         let boot = core::mem::replace(&mut self.started[position], state.boot);
         if boot == state.boot {
             return Ok(());
         }
-        let is_lost = |(key, held): &(&Key, &Register)| {
-            let found = state.slots.get(key).map(|slot| &slot.register);
-            let promised = found.map(|found| (found.version, found.promised));
-            let accepted = found.and_then(|found| found.accepted.as_ref());
+        let is_lost = |(key, durable): &(&Key, &Register)| {
+            let recovered = state.slots.get(key).map(|slot| &slot.register);
+            let promised = recovered.map(|recovered| (recovered.version, recovered.promised));
+            let accepted = recovered.and_then(|recovered| recovered.accepted.as_ref());
             let accepted = accepted.map(|(version, newest)| (*version, newest.ballot));
-            promised.unwrap_or_default() < held.promised[position]
-                || accepted.unwrap_or_default() < held.accepted[position]
+            promised.unwrap_or_default() < durable.promised[position]
+                || accepted.unwrap_or_default() < durable.accepted[position]
         };
         let lost = self.registers.iter().find(is_lost);
         let lost = lost.map(|(key, _)| key.clone());
@@ -260,18 +260,18 @@ impl PaxosInvariants {
         })
     }
 
-    fn told_is_chosen(
+    fn check_reported_is_chosen(
         &mut self,
         node: NodeId,
         instance: &Instance,
         value: Option<&Bytes>,
     ) -> Result<(), Violation> {
         let chosen = self.history(instance).and_then(|h| h.chosen.as_ref());
-        let holds = chosen.is_some_and(|(_, chosen)| value.is_none_or(|value| chosen == value));
-        let known = (!holds).then(|| format!("{chosen:?}"));
-        self.check(Property::ToldIsChosen, holds, || {
-            let known = known.unwrap_or_default();
-            format!("node {node}: {instance} is said to be {value:?}, disks hold {known}")
+        let is_valid = chosen.is_some_and(|(_, chosen)| value.is_none_or(|value| chosen == value));
+        let chosen_text = (!is_valid).then(|| format!("{chosen:?}"));
+        self.check(Property::ToldIsChosen, is_valid, || {
+            let chosen_text = chosen_text.unwrap_or_default();
+            format!("node {node}: {instance} is said to be {value:?}, disks hold {chosen_text}")
         })
     }
 }
@@ -294,7 +294,7 @@ impl Invariants<Paxos> for PaxosInvariants {
             registers: BTreeMap::new(),
             seen: vec![None; config.quorums().members().count()],
             started: vec![Boot::default(); config.quorums().members().count()],
-            judged: [0; 8],
+            check_counts: [0; 8],
         }
     }
 
@@ -320,8 +320,8 @@ impl Invariants<Paxos> for PaxosInvariants {
             } => {
                 let promises = self.history(instance).and_then(|h| h.promises.get(ballot));
                 let tally = promises.copied().unwrap_or_default();
-                let holds = self.quorums.is_phase1(tally);
-                self.check(Property::AcceptNeedsPromises, holds, || {
+                let is_valid = self.quorums.is_phase1(tally);
+                self.check(Property::AcceptNeedsPromises, is_valid, || {
                     let count = tally.count();
                     format!(
                         "node {node} sent an accept for {instance} at ballot {ballot} with {count} promises on disk"
@@ -330,7 +330,7 @@ impl Invariants<Paxos> for PaxosInvariants {
             }
             Message::Chosen {
                 instance, value, ..
-            } => self.told_is_chosen(node, instance, value.as_ref()),
+            } => self.check_reported_is_chosen(node, instance, value.as_ref()),
             Message::Promise { .. }
             | Message::Accepted { .. }
             | Message::Reject { .. }
@@ -344,7 +344,7 @@ impl Invariants<Paxos> for PaxosInvariants {
         match event {
             Event::Chosen {
                 instance, value, ..
-            } => self.told_is_chosen(node, instance, Some(value)),
+            } => self.check_reported_is_chosen(node, instance, Some(value)),
             Event::Newest {
                 key,
                 version,
@@ -355,7 +355,7 @@ impl Invariants<Paxos> for PaxosInvariants {
                     key: key.clone(),
                     version: *version,
                 };
-                self.told_is_chosen(node, &instance, Some(value))
+                self.check_reported_is_chosen(node, &instance, Some(value))
             }
             Event::Newest { .. }
             | Event::Superseded { .. }
@@ -368,7 +368,7 @@ impl Invariants<Paxos> for PaxosInvariants {
         let Some(position) = self.quorums.members().position(node) else {
             return Ok(());
         };
-        self.kept(position, state)?;
+        self.check_recovered(position, state)?;
         let newest = state.last_number;
         let seen = match self.seen[position] {
             // This incarnation has not started any proposal or read yet.
@@ -400,6 +400,6 @@ impl Invariants<Paxos> for PaxosInvariants {
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

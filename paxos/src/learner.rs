@@ -41,8 +41,8 @@ impl Paxos {
         source: Source,
         effects: &mut Effects<Self>,
     ) {
-        let known = self.slots[slot].learned.as_ref();
-        if known.is_some_and(|known| known.version >= instance.version) {
+        let existing = self.slots[slot].learned.as_ref();
+        if existing.is_some_and(|existing| existing.version >= instance.version) {
             return;
         }
         let acceptance = self.shared(slot, instance.version, acceptance);
@@ -73,15 +73,15 @@ impl Paxos {
     /// Shares the local acceptor's copy of the value if it is equal, and copies the value
     /// otherwise.
     fn shared(&self, slot: SlotId, version: Version, acceptance: Acceptance) -> Acceptance {
-        let held = self.slots[slot]
+        let accepted = self.slots[slot]
             .register
             .accepted_of(version)
-            .filter(|held| held.value == acceptance.value);
+            .filter(|accepted| accepted.value == acceptance.value);
         let copied = || Acceptance {
             value: kept(&acceptance.value),
             ..acceptance
         };
-        held.cloned().unwrap_or_else(copied)
+        accepted.cloned().unwrap_or_else(copied)
     }
 
     pub(crate) fn on_chosen(
@@ -96,12 +96,12 @@ impl Paxos {
             return;
         }
         let slot = self.slots.find_or_create(&instance.key);
-        let held = || {
-            let held = self.slots[slot].register.accepted_of(instance.version)?;
-            (held.ballot == ballot).then(|| held.value.clone())
+        let accepted = || {
+            let accepted = self.slots[slot].register.accepted_of(instance.version)?;
+            (accepted.ballot == ballot).then(|| accepted.value.clone())
         };
         // If the message omits the value, only an acceptance of that exact ballot identifies it.
-        let Some(value) = value.or_else(held) else {
+        let Some(value) = value.or_else(accepted) else {
             return;
         };
         self.learn(

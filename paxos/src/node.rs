@@ -28,7 +28,7 @@ pub struct Paxos {
     pub(crate) config: Config,
     pub(crate) boot: Boot,
     /// Template for the ballots of this incarnation: node and boot are set, and the round is zero.
-    pub(crate) own: Ballot,
+    pub(crate) ballot_template: Ballot,
 
     // The registers are durable, except for changes whose records are not yet synced.
     pub(crate) slots: Slots,
@@ -100,7 +100,7 @@ impl Protocol for Paxos {
             last = lsn;
         }
         let forgets_boot = planted!(config, BallotReused);
-        let own = Ballot {
+        let own_ballot = Ballot {
             round: 0,
             node: config.node(),
             boot: if forgets_boot { Boot(1) } else { boot },
@@ -108,7 +108,7 @@ impl Protocol for Paxos {
         Ok(Self {
             config,
             boot,
-            own,
+            ballot_template: own_ballot,
             slots,
             cursor: None,
             proposals: HashedMap::new(),
@@ -272,12 +272,14 @@ impl Paxos {
             .collect()
     }
 
-    /// In thrifty mode, marks the peers that are in `asked` but not in `responded` as silent. Called
-    /// when a request has timed out or is cancelled.
-    pub(crate) fn suspect(&mut self, asked: Tally, responded: Tally) {
+    /// In thrifty mode, marks the peers that are in `contacted` but not in `responded` as silent.
+    /// Called when a request has timed out or is cancelled.
+    pub(crate) fn suspect(&mut self, contacted: Tally, responded: Tally) {
         if self.config.options().thrifty {
             let members = self.config.quorums().members();
-            let silent = asked.iter(members).filter(|n| !responded.has(members, *n));
+            let silent = contacted
+                .iter(members)
+                .filter(|n| !responded.has(members, *n));
             self.silent.extend(silent);
         }
     }
@@ -310,8 +312,8 @@ impl Paxos {
             true => {
                 // The first copy may still be in transit. Allow 1 ms per KiB, as on an 8 Mbit/s
                 // link.
-                let travels = Duration::from_millis((bytes >> 10) as u64);
-                let after = options.resend.saturating_add(travels);
+                let transit_time = Duration::from_millis((bytes >> 10) as u64);
+                let after = options.resend.saturating_add(transit_time);
                 after.saturating_mul(1 << repeats.min(3))
             }
             false => options.resend,

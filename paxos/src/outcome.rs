@@ -39,8 +39,8 @@ impl Paxos {
             Phase::Accepting { .. } => quorums.phase2_size(),
             Phase::Waiting => return,
         };
-        let left = quorums.members().count() - proposal.rejected.count();
-        if give_up == GiveUp::FirstReject || left < needed {
+        let remaining = quorums.members().count() - proposal.rejected.count();
+        if give_up == GiveUp::FirstReject || remaining < needed {
             self.lose(slot, effects);
         }
     }
@@ -64,8 +64,8 @@ impl Paxos {
 
     fn has_given_up(&self, slot: SlotId) -> bool {
         let limit = self.config.options().attempts;
-        let made = self.slots.proposal(slot).map_or(0, |p| p.attempts);
-        limit.is_some_and(|limit| made >= limit)
+        let attempts = self.slots.proposal(slot).map_or(0, |p| p.attempts);
+        limit.is_some_and(|limit| attempts >= limit)
     }
 
     /// Starts the next ballot once the backoff has elapsed.
@@ -110,8 +110,8 @@ impl Paxos {
         }
         proposal.attempts = proposal.attempts.saturating_add(1);
         proposal.repeats.0 = proposal.repeats.0.saturating_add(1);
-        let (asked, responded) = (proposal.asked, proposal.responded());
-        self.suspect(asked, responded);
+        let (contacted, responded) = (proposal.contacted, proposal.responded());
+        self.suspect(contacted, responded);
         self.resend_to(slot, |_| true, effects);
         self.arm_resend_timer(slot, effects);
     }
@@ -126,11 +126,11 @@ impl Paxos {
             let Phase::Accepting { value, .. } = &proposal.phase else {
                 return false;
             };
-            let has = |node| proposal.accepted.has(members, node);
-            let left = members
+            let has_accepted = |node| proposal.accepted.has(members, node);
+            let remaining = members
                 .iter()
-                .filter(|node| has(*node) || !self.silent.contains(node));
-            value.len() > LARGE_VALUE && left.count() < quorums.phase2_size()
+                .filter(|node| has_accepted(*node) || !self.silent.contains(node));
+            value.len() > LARGE_VALUE && remaining.count() < quorums.phase2_size()
         };
         for slot in self.proposals_where(is_stuck) {
             self.prepare(slot, effects);
@@ -148,20 +148,21 @@ impl Paxos {
             return;
         }
         let members = self.config.quorums().members().clone();
-        for slot in self.proposals_where(|proposal| proposal.asked.has(&members, node)) {
-            let asked = self
+        for slot in self.proposals_where(|proposal| proposal.contacted.has(&members, node)) {
+            let contacted = self
                 .slots
                 .proposal(slot)
-                .map_or(Tally::EMPTY, |proposal| proposal.asked);
-            self.resend_to(slot, |other| !asked.has(&members, other), effects);
+                .map_or(Tally::EMPTY, |proposal| proposal.contacted);
+            self.resend_to(slot, |other| !contacted.has(&members, other), effects);
         }
     }
 
-    /// Sends this phase's request to the peers that have not granted it and that satisfy `who`.
+    /// Sends this phase's request to the peers that have not granted it and that satisfy
+    /// `is_recipient`.
     fn resend_to(
         &mut self,
         slot: SlotId,
-        who: impl Fn(NodeId) -> bool,
+        is_recipient: impl Fn(NodeId) -> bool,
         effects: &mut Effects<Self>,
     ) {
         let members = self.config.quorums().members();
@@ -188,8 +189,8 @@ impl Paxos {
             Phase::Waiting => return,
         };
         for node in members.others(self.config.node()) {
-            if !responded.has(members, node) && who(node) {
-                proposal.asked.add(members, node);
+            if !responded.has(members, node) && is_recipient(node) {
+                proposal.contacted.add(members, node);
                 effects.send_early(node, message.clone(), MY_BALLOT);
             }
         }
@@ -200,10 +201,10 @@ impl Paxos {
         &mut self,
         slot: SlotId,
         version: Version,
-        by: Version,
+        newer_version: Version,
         effects: &mut Effects<Self>,
     ) {
-        if by <= version || by.0 >= 1 << 62 {
+        if newer_version <= version || newer_version.0 >= 1 << 62 {
             return; // No correct node sends this.
         }
         if self
@@ -211,12 +212,17 @@ impl Paxos {
             .proposal(slot)
             .is_some_and(|proposal| proposal.version == version)
         {
-            self.supersede(slot, by, effects);
+            self.supersede(slot, newer_version, effects);
         }
     }
 
     /// Ends the proposal of `slot` without knowing its outcome.
-    pub(crate) fn supersede(&mut self, slot: SlotId, by: Version, effects: &mut Effects<Self>) {
+    pub(crate) fn supersede(
+        &mut self,
+        slot: SlotId,
+        newer_version: Version,
+        effects: &mut Effects<Self>,
+    ) {
         let Some(proposal) = self.end(slot, effects) else {
             return;
         };
@@ -224,11 +230,11 @@ impl Paxos {
             effects.emit(Event::Superseded {
                 token: *token,
                 instance: self.slots[slot].instance(proposal.version),
-                by,
+                by: newer_version,
                 offered: proposal.offered && *same,
             });
         }
-        self.restart_reads(&self.slots[slot].key.clone(), by, effects);
+        self.restart_reads(&self.slots[slot].key.clone(), newer_version, effects);
     }
 
     /// Completes the local proposal for `instance`, or for an older version of the key, now that
@@ -326,9 +332,9 @@ impl Paxos {
                 proposal.waiting.retain(|(waiting, _)| *waiting != token);
                 // Suspect the acceptors that have not responded, even though the retransmission
                 // timer has not fired: the client's timeout may be shorter than this node's.
-                let (asked, responded) = (proposal.asked, proposal.responded());
+                let (contacted, responded) = (proposal.contacted, proposal.responded());
                 let idle = proposal.waiting.is_empty();
-                self.suspect(asked, responded);
+                self.suspect(contacted, responded);
                 if idle && !self.wants_repair(&self.slots[slot].key) {
                     self.end(slot, effects);
                 }

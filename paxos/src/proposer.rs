@@ -82,7 +82,7 @@ pub(crate) struct Proposal {
     /// The acceptors that have accepted this ballot.
     pub(crate) accepted: Tally,
     /// The acceptors that were sent this phase's request.
-    pub(crate) asked: Tally,
+    pub(crate) contacted: Tally,
     /// The acceptors that have rejected this ballot.
     pub(crate) rejected: Tally,
     /// Number of rounds started plus retransmissions.
@@ -99,7 +99,7 @@ impl Proposal {
         match &self.phase {
             Phase::Preparing { promised, .. } => *promised,
             Phase::Accepting { .. } => self.accepted,
-            Phase::Waiting => self.asked,
+            Phase::Waiting => self.contacted,
         }
     }
 }
@@ -183,17 +183,17 @@ impl Paxos {
             return true;
         }
         let running = state.proposal.as_ref();
-        let by = learned
+        let newest_version = learned
             .map_or(Version::ZERO, |learned| learned.version)
             .max(state.register.version)
             .max(running.map_or(Version::ZERO, |running| running.version));
-        if by <= instance.version {
+        if newest_version <= instance.version {
             return false;
         }
         effects.emit(Event::Superseded {
             token,
             instance: instance.clone(),
-            by,
+            by: newest_version,
             offered: false,
         });
         true
@@ -229,11 +229,11 @@ impl Paxos {
             repair: token.is_none(),
             offered: false,
             waiting: token.map(|token| (token, true)).into_iter().collect(),
-            ballot: self.own,
+            ballot: self.ballot_template,
             seen: self.slots[slot].register.promised_for(version),
             phase: Phase::Waiting,
             accepted: Tally::EMPTY,
-            asked: Tally::EMPTY,
+            contacted: Tally::EMPTY,
             rejected: Tally::EMPTY,
             attempts: 0,
             lost: 0,
@@ -276,7 +276,7 @@ impl Paxos {
         let instance = state.instance(version);
         let verdict = self.prepare_local(slot, &instance, ballot, effects);
         if !matches!(verdict, Verdict::Superseded { .. }) {
-            self.ask(
+            self.send_phase_request(
                 slot,
                 Tally::EMPTY,
                 &Message::Prepare { instance, ballot },
@@ -289,7 +289,13 @@ impl Paxos {
 
     /// Sends this phase's request to all peers or, in thrifty mode, to a minimal quorum that
     /// prefers the members of `first`.
-    fn ask(&mut self, slot: SlotId, first: Tally, message: &Message, effects: &mut Effects<Self>) {
+    fn send_phase_request(
+        &mut self,
+        slot: SlotId,
+        first: Tally,
+        message: &Message,
+        effects: &mut Effects<Self>,
+    ) {
         let quorums = self.config.quorums();
         let Some(proposal) = self.slots.proposal(slot) else {
             return;
@@ -298,13 +304,13 @@ impl Paxos {
             Phase::Preparing { .. } => quorums.phase1_size(),
             Phase::Accepting { .. } | Phase::Waiting => quorums.phase2_size(),
         };
-        let mut asked = Tally::EMPTY;
+        let mut contacted = Tally::EMPTY;
         for node in self.select_peers(needed, first) {
-            asked.add(quorums.members(), node);
+            contacted.add(quorums.members(), node);
             effects.send_early(node, message.clone(), MY_BALLOT);
         }
         if let Some(proposal) = self.slots.proposal_mut(slot) {
-            proposal.asked = asked;
+            proposal.contacted = contacted;
         }
     }
 
@@ -377,7 +383,7 @@ impl Paxos {
             return;
         };
         let is_free = highest.is_none();
-        let value = highest.map_or_else(|| proposal.value.clone(), |held| held.value);
+        let value = highest.map_or_else(|| proposal.value.clone(), |accepted| accepted.value);
         proposal.offered |= is_free || value == proposal.value;
         // A value is chosen by a quorum at a single ballot, so discard the acceptances of earlier
         // ballots.
@@ -398,7 +404,7 @@ impl Paxos {
                 ballot,
                 value,
             };
-            self.ask(slot, promised, &message, effects);
+            self.send_phase_request(slot, promised, &message, effects);
             self.arm_resend_timer(slot, effects);
         }
         self.on_local_verdict(slot, version, ballot, verdict, effects);
@@ -471,7 +477,7 @@ impl Paxos {
         let (ballot, members) = (proposal.ballot, self.config.quorums().members());
         let is_undisturbed = is_uncontended(ballot) && proposal.rejected == Tally::EMPTY;
         let holders = if is_undisturbed {
-            proposal.asked
+            proposal.contacted
         } else {
             proposal.accepted
         };

@@ -67,7 +67,7 @@ pub(crate) struct Read {
     id: ReadId,
     /// A version known to have been chosen before this round began.
     floor: Version,
-    asked: Tally,
+    contacted: Tally,
     responded: Tally,
     reports: Vec<(NodeId, Report)>,
     attempts: u32,
@@ -78,7 +78,7 @@ pub(crate) struct Read {
 }
 
 /// The conclusion from the reports received so far.
-enum Finding {
+enum ReadDecision {
     /// More reports are needed.
     Wait,
     /// Nothing was chosen when the read began.
@@ -127,7 +127,7 @@ impl Paxos {
                 round: 0,
             },
             floor: Version::ZERO,
-            asked: Tally::EMPTY,
+            contacted: Tally::EMPTY,
             responded: Tally::EMPTY,
             reports: Vec::new(),
             attempts: 0,
@@ -151,14 +151,14 @@ impl Paxos {
         (read.awaiting_proposer, read.repairing) = (false, false);
         let (id, key) = (read.id, read.key.clone());
         let me = self.config.node();
-        let mut asked = Tally::EMPTY;
+        let mut contacted = Tally::EMPTY;
         for node in self.select_peers(self.config.quorums().phase1_size(), Tally::EMPTY) {
-            asked.add(self.config.quorums().members(), node);
+            contacted.add(self.config.quorums().members(), node);
             let (key, read) = (key.clone(), id);
             effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
         }
         if let Some(read) = self.reads.get_mut(&number) {
-            read.asked = asked;
+            read.contacted = contacted;
         }
         let report = self.report(&key);
         // Estimate the size of the peers' reports from the local one.
@@ -223,12 +223,12 @@ impl Paxos {
         report: Report,
         effects: &mut Effects<Self>,
     ) {
-        let sound = report.version.0 < 1 << 62
+        let is_valid = report.version.0 < 1 << 62
             && report
                 .accepted
                 .as_ref()
                 .is_none_or(|(v, a)| *v <= report.version && is_acceptable(*v, a.ballot));
-        if !sound {
+        if !is_valid {
             self.counters.refused.unsound_numbers += 1;
             return;
         }
@@ -243,51 +243,51 @@ impl Paxos {
     }
 
     /// Applies the rules in the module documentation to the reports received so far.
-    fn finding(&self, read: &Read) -> Finding {
+    fn decide_read(&self, read: &Read) -> ReadDecision {
         let quorums = self.config.quorums();
         if !quorums.is_phase1(read.responded) {
-            return Finding::Wait;
+            return ReadDecision::Wait;
         }
         let newest = read.newest();
-        let known = self.learned(&read.key).map(|learned| learned.version);
-        if known.is_some_and(|known| known >= newest) {
-            return Finding::Known;
+        let learned_version = self.learned(&read.key).map(|learned| learned.version);
+        if learned_version.is_some_and(|learned_version| learned_version >= newest) {
+            return ReadDecision::Known;
         }
         if newest == Version::ZERO {
-            return Finding::Nothing;
+            return ReadDecision::Nothing;
         }
         let highest = read.acceptances(newest).map(|(a, _)| a).max();
         let highest = highest.expect("somebody has accepted the newest version");
         // Rule 2: a phase 2 quorum reports one ballot, or an acceptor knows the outcome.
         let is_chosen = |a: &Acceptance| {
-            let at = read
+            let same_ballot = read
                 .acceptances(newest)
                 .filter(|(b, _)| b.ballot == a.ballot);
-            at.count() >= quorums.phase2_size()
+            same_ballot.count() >= quorums.phase2_size()
         };
         let chosen = read
             .acceptances(newest)
-            .find(|(a, knows)| *knows || is_chosen(a));
+            .find(|(a, is_learned)| *is_learned || is_chosen(a));
         if let Some((acceptance, _)) = chosen {
-            return Finding::Chosen(newest, acceptance.clone());
+            return ReadDecision::Chosen(newest, acceptance.clone());
         }
         // Rule 3: the floor was chosen before every report, so the highest ballot has its value.
         if newest == read.floor || planted!(self.config, ReadUnchosen) {
-            return Finding::Chosen(newest, highest.clone());
+            return ReadDecision::Chosen(newest, highest.clone());
         }
-        let begun = read.reports.iter().map(|(_, r)| r.version).max();
-        let begun = begun.unwrap_or_default();
-        if begun > newest {
-            let floor = begun.previous();
+        let highest_started = read.reports.iter().map(|(_, r)| r.version).max();
+        let highest_started = highest_started.unwrap_or_default();
+        if highest_started > newest {
+            let floor = highest_started.previous();
             // If the floor does not advance, a version was started before its predecessor was
             // chosen: an application violated succession. Retry on the timer, not immediately.
             return if floor > read.floor {
-                Finding::Again { floor }
+                ReadDecision::Again { floor }
             } else {
-                Finding::Wait
+                ReadDecision::Wait
             };
         }
-        Finding::Open(newest, highest.value.clone())
+        ReadDecision::Open(newest, highest.value.clone())
     }
 
     /// Advances a read according to its current reports.
@@ -295,15 +295,17 @@ impl Paxos {
         let Some(read) = self.reads.get(&number) else {
             return;
         };
-        match self.finding(read) {
-            Finding::Wait => {}
-            Finding::Nothing => self.complete_read(number, Version::ZERO, Bytes::new(), effects),
-            Finding::Known => {
+        match self.decide_read(read) {
+            ReadDecision::Wait => {}
+            ReadDecision::Nothing => {
+                self.complete_read(number, Version::ZERO, Bytes::new(), effects)
+            }
+            ReadDecision::Known => {
                 let learned = self.learned(&read.key).expect("this node knows it");
                 let (version, value) = (learned.version, learned.acceptance.value.clone());
                 self.complete_read(number, version, value, effects);
             }
-            Finding::Chosen(version, acceptance) => {
+            ReadDecision::Chosen(version, acceptance) => {
                 let key = read.key.clone();
                 // Learning the value completes every read of the key that has a quorum of reports,
                 // including this one.
@@ -311,8 +313,8 @@ impl Paxos {
                 let slot = self.slots.find_or_create(&instance.key);
                 self.learn(slot, &instance, acceptance, Source::Found, effects);
             }
-            Finding::Again { floor } => self.query(number, floor, effects),
-            Finding::Open(..) => {
+            ReadDecision::Again { floor } => self.query(number, floor, effects),
+            ReadDecision::Open(..) => {
                 let read = self.reads.get_mut(&number).expect("it is under review");
                 if !read.awaiting_proposer && !read.repairing {
                     read.awaiting_proposer = true;
@@ -339,7 +341,7 @@ impl Paxos {
         if read.repairing {
             return; // The proposal has timers of its own.
         }
-        if let Finding::Open(version, value) = self.finding(read) {
+        if let ReadDecision::Open(version, value) = self.decide_read(read) {
             let slot = self.slots.find_or_create(&read.key);
             if self
                 .slots
@@ -363,25 +365,30 @@ impl Paxos {
         let read = self.reads.get_mut(&number).expect("it was there");
         read.attempts = read.attempts.saturating_add(1);
         let (key, id) = (read.key.clone(), read.id);
-        let (asked, responded) = (read.asked, read.responded);
+        let (contacted, responded) = (read.contacted, read.responded);
         let repeats = read.attempts.saturating_sub(1);
         for node in members.others(self.config.node()) {
             if !responded.has(members, node) {
-                read.asked.add(members, node);
+                read.contacted.add(members, node);
                 let (key, read) = (key.clone(), id);
                 effects.send_early(node, Message::Query { key, read }, MY_BALLOT);
             }
         }
-        self.suspect(asked, responded);
+        self.suspect(contacted, responded);
         let bytes = self.report(&key).bytes();
         self.arm(Timer::Ask(number), bytes, repeats, effects);
     }
 
-    /// Restarts the reads whose repair was superseded by version `by`. The version before `by` is
-    /// chosen.
-    pub(crate) fn restart_reads(&mut self, key: &Key, by: Version, effects: &mut Effects<Self>) {
+    /// Restarts the reads whose repair was superseded by version `newer_version`. The version
+    /// before `newer_version` is chosen.
+    pub(crate) fn restart_reads(
+        &mut self,
+        key: &Key,
+        newer_version: Version,
+        effects: &mut Effects<Self>,
+    ) {
         for number in self.reads_awaiting_repair(key) {
-            self.query(number, by.previous(), effects);
+            self.query(number, newer_version.previous(), effects);
         }
     }
 
@@ -449,7 +456,7 @@ impl Paxos {
         let Some(read) = self.end_read(number, effects) else {
             return;
         };
-        self.suspect(read.asked, read.responded);
+        self.suspect(read.contacted, read.responded);
         if let Some(slot) = self.slots.find(&read.key)
             && self
                 .slots

@@ -11,7 +11,7 @@
 
 use crate::{
     Paxos, Record,
-    acceptor::{Oldest, Register},
+    acceptor::{OldestRecord, Register},
     slots::{Slot, SlotId},
 };
 use consensus_core::{
@@ -34,14 +34,14 @@ pub(crate) struct Cursor {
     /// The pass rewrites the registers that depend on records below this LSN.
     before: Lsn,
     /// Bytes that must be rewritten to keep up with new records.
-    owed: IgnoredInEq<usize>,
+    debt: IgnoredInEq<usize>,
 }
 
 impl Cursor {
     /// Accounts for a new record of `key`.
     pub(crate) fn logged(&mut self, key: &Key, value: &[u8]) {
         let bytes = OVERHEAD + key.len() + value.len();
-        *self.owed = self.owed.saturating_add(2 * bytes);
+        *self.debt = self.debt.saturating_add(2 * bytes);
     }
 }
 
@@ -60,17 +60,17 @@ impl Paxos {
     /// At the end of a pass, returns the LSN below which no record is needed. This is the `before`
     /// with which the pass began, because the first registers were not checked against a later one.
     fn reclaim(&mut self, before: Lsn, step: usize, effects: &mut Effects<Paxos>) -> Option<Lsn> {
-        let (start, before, owed) = match self.cursor.take() {
+        let (start, before, debt) = match self.cursor.take() {
             Some(Cursor {
                 visited,
                 before,
-                owed,
-            }) => (visited, before, *owed),
+                debt,
+            }) => (visited, before, *debt),
             None => (0, before, 0),
         };
-        let due = owed.saturating_sub(MIN_STEP_BYTES).min(MAX_CALL_BYTES);
+        let due = debt.saturating_sub(MIN_STEP_BYTES).min(MAX_CALL_BYTES);
         let (mut written, mut done) = (0, 0);
-        for (looked, id) in (start..self.slots.len()).enumerate() {
+        for (visited, id) in (start..self.slots.len()).enumerate() {
             let Slot { key, register, .. } = &mut self.slots[SlotId(id)];
             if register.oldest.0 < before {
                 register.rewrite(key, effects);
@@ -81,12 +81,12 @@ impl Paxos {
                 // Visiting a register also counts as work.
                 done += OVERHEAD / 4;
             }
-            if (written >= step || looked >= step.saturating_mul(16)) && done >= due {
-                let (visited, owed) = (id + 1, IgnoredInEq(owed.saturating_sub(done)));
+            if (written >= step || visited >= step.saturating_mul(16)) && done >= due {
+                let (visited, debt) = (id + 1, IgnoredInEq(debt.saturating_sub(done)));
                 self.cursor = Some(Cursor {
                     visited,
                     before,
-                    owed,
+                    debt,
                 });
                 return None;
             }
@@ -125,6 +125,6 @@ impl Register {
             });
             first = first.or(Some(lsn));
         }
-        self.oldest = Oldest(first.unwrap_or(effects.last()));
+        self.oldest = OldestRecord(first.unwrap_or(effects.last()));
     }
 }

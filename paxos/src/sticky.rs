@@ -150,7 +150,9 @@ impl Paxos {
             let Some(proposal) = state.proposal.as_mut().filter(|p| p.attempts == 0) else {
                 continue;
             };
-            if (state.register.version, state.register.promised) > (proposal.version, self.own) {
+            if (state.register.version, state.register.promised)
+                > (proposal.version, self.ballot_template)
+            {
                 proposal.seen = state.register.promised_for(proposal.version);
                 self.take_turn(slot, effects);
             } else {

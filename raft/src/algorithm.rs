@@ -190,47 +190,43 @@ impl Algorithm for Raft {
         }
     }
 
-    fn draw(_: &Members, chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
-        let shortest = Duration::from_millis(chance(50..=300));
-        let range = Duration::from_millis(chance(20..=300));
+    fn draw(_: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
+        let shortest = Duration::from_millis(rng(50..=300));
+        let range = Duration::from_millis(rng(20..=300));
         Options {
             election_timeout: shortest..=shortest + range,
-            heartbeat: shortest / chance(2..=5) as u32,
-            pre_vote: chance(0..=3) > 0,
+            heartbeat: shortest / rng(2..=5) as u32,
+            pre_vote: rng(0..=3) > 0,
             // Without it, a leader that receives no responses never steps down. That case has its
             // own test.
             check_quorum: true,
-            lease_percent: (chance(0..=2) == 0).then(|| chance(20..=80) as u8),
-            parallel_write: chance(0..=3) > 0,
-            append_bytes_max: if chance(0..=1) == 0 {
+            lease_percent: (rng(0..=2) == 0).then(|| rng(20..=80) as u8),
+            parallel_write: rng(0..=3) > 0,
+            append_bytes_max: if rng(0..=1) == 0 {
                 1 << 20
             } else {
-                chance(1..=300) as usize
+                rng(1..=300) as usize
             },
-            inflight_appends_max: if chance(0..=1) == 0 {
+            inflight_appends_max: if rng(0..=1) == 0 {
                 256
             } else {
-                chance(1..=4) as usize
+                rng(1..=4) as usize
             },
-            keep_bytes: if chance(0..=1) == 0 {
+            keep_bytes: if rng(0..=1) == 0 {
                 0
             } else {
-                chance(0..=2_000) as usize
+                rng(0..=2_000) as usize
             },
-            snapshot_bytes: if chance(0..=2) == 0 {
+            snapshot_bytes: if rng(0..=2) == 0 {
                 0
             } else {
-                chance(30..=1_000) as usize
+                rng(30..=1_000) as usize
             },
             unrest: Churn {
-                every: if chance(0..=1) == 0 {
-                    0
-                } else {
-                    chance(5..=40)
-                },
+                every: if rng(0..=1) == 0 { 0 } else { rng(5..=40) },
                 voters: false,
             },
-            reads_anywhere: chance(0..=1) == 0,
+            reads_anywhere: rng(0..=1) == 0,
             #[cfg(feature = "faults")]
             fault: None,
         }
@@ -238,24 +234,24 @@ impl Algorithm for Raft {
 
     fn draw_for_node(
         cluster: &Options,
-        chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options {
         let mut options = Options {
             unrest: Churn::default(),
             ..cluster.clone()
         };
-        if chance(0..=1) == 0 {
+        if rng(0..=1) == 0 {
             return options;
         }
-        options.pre_vote = chance(0..=3) > 0;
-        options.parallel_write = chance(0..=3) > 0;
-        options.reads_anywhere = chance(0..=1) == 0;
-        options.append_bytes_max = chance(1..=600) as usize;
-        options.keep_bytes = chance(0..=1) as usize * chance(0..=2_000) as usize;
-        options.snapshot_bytes = chance(0..=1) as usize * chance(30..=1_000) as usize;
+        options.pre_vote = rng(0..=3) > 0;
+        options.parallel_write = rng(0..=3) > 0;
+        options.reads_anywhere = rng(0..=1) == 0;
+        options.append_bytes_max = rng(1..=600) as usize;
+        options.keep_bytes = rng(0..=1) as usize * rng(0..=2_000) as usize;
+        options.snapshot_bytes = rng(0..=1) as usize * rng(30..=1_000) as usize;
         // A lease relies on the same shortest election timeout at all nodes.
         if options.lease_percent.is_none() {
-            let longer = Duration::from_millis(chance(0..=100));
+            let longer = Duration::from_millis(rng(0..=100));
             let (shortest, longest) = options.election_timeout.into_inner();
             options.election_timeout = shortest + longer..=longest + longer;
         }
@@ -307,8 +303,8 @@ impl Algorithm for Raft {
         event.can_wait()
     }
 
-    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
-        later.repeats_commit(delayed)
+    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
+        newer.repeats_commit(delayed)
     }
 
     fn entries(record: &Record) -> Option<&Run> {

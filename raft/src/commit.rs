@@ -8,12 +8,16 @@ use crate::{
 use consensus_core::{Early, Effects, Index, Joint, NodeId, contract::replicated_log::Event};
 
 /// The highest index that is durable on a quorum, given that the leader `node` is durable up to
-/// `own`.
+/// `own_index`.
 #[inline]
-fn reached(voters: &Joint, (node, own): (NodeId, Index), followers: &[Progress]) -> Index {
+fn quorum_index(
+    voters: &Joint,
+    (node, own_index): (NodeId, Index),
+    followers: &[Progress],
+) -> Index {
     Index(voters.reached(|voter| {
         if voter == node {
-            own.0
+            own_index.0
         } else {
             let follower = followers.iter().find(|p| p.peer == voter);
             follower.map_or(0, |p| p.matched.0)
@@ -32,8 +36,8 @@ impl Raft {
         let last = self.log.last();
         // If everything is committed, no outstanding response may be left to wake this node.
         self.commit == last || {
-            let own = (self.config.node, last);
-            reached(self.members.voters(), own, &leader.progress) > self.commit
+            let own_progress = (self.config.node, last);
+            quorum_index(self.members.voters(), own_progress, &leader.progress) > self.commit
         }
     }
 
@@ -51,11 +55,11 @@ impl Raft {
         }
         // The leader counts only its durable entries, like any other voter. It sends entries before
         // it has written them, so the followers alone may form the quorum.
-        let reached = reached(voters, (node, leader.persisted_index), &leader.progress);
+        let reached = quorum_index(voters, (node, leader.persisted_index), &leader.progress);
         // An entry of an older term can be overwritten even if a quorum stores it: a node whose
         // last entry has a later term could still be elected without it.
-        let own = self.log.epoch(reached).map(|epoch| epoch.round()) == Some(term);
-        if reached <= self.commit || !(own || planted!(self.config, CountsOldTerms)) {
+        let is_own_term = self.log.epoch(reached).map(|epoch| epoch.round()) == Some(term);
+        if reached <= self.commit || !(is_own_term || planted!(self.config, CountsOldTerms)) {
             return;
         }
         let mut bytes = 0;
@@ -66,9 +70,9 @@ impl Raft {
         leader.committed_bytes += bytes;
         // The term's first commit also commits every inherited entry. Only from then on is the
         // commit index a safe read index.
-        let first = self.commit < reached && !leader.reads.may_serve();
+        let is_first_commit = self.commit < reached && !leader.reads.may_serve();
         self.commit = reached;
-        if first {
+        if is_first_commit {
             leader.reads.serve_from_now();
             self.confirm_rounds(effects);
         }

@@ -65,7 +65,7 @@ impl Raft {
         {
             return;
         }
-        if self.heard {
+        if self.heard_from_leader {
             // This node responded to the leader in this batch, so the leader may count it toward a
             // lease.
             return self.await_leader(effects);
@@ -75,8 +75,9 @@ impl Raft {
         self.await_leader(effects);
         // A candidate whose last vote is still not durable could not become leader. This does not
         // apply to a follower, whose term may just have come from another node's request.
-        let hangs = matches!(self.role, Role::Candidate { .. }) && !self.term_record.is_durable();
-        let unfit = hangs || self.hung.is_some() || self.is_removed;
+        let is_vote_stalled =
+            matches!(self.role, Role::Candidate { .. }) && !self.term_record.is_durable();
+        let unfit = is_vote_stalled || self.stalled_write.is_some() || self.is_removed;
         let may_lead = self.may_lead();
         if unfit || !(may_lead || self.blocks_election) {
             return;
@@ -113,7 +114,7 @@ impl Raft {
             return;
         };
         self.enter_term(term, Some(self.config.node), effects);
-        (self.leader, self.heard) = (None, false);
+        (self.leader, self.heard_from_leader) = (None, false);
         let mut granted = Vec::new();
         if planted!(self.config, LeadsBeforeDisk) {
             granted.push(self.config.node);
@@ -155,7 +156,7 @@ impl Raft {
             // A match with the previous leader's log says nothing about the next leader's.
             self.verified = Index::ZERO;
             self.leader_commit = Index::ZERO;
-            self.ack = false;
+            self.must_acknowledge = false;
             // Keep `heard`: this node responded to the previous leader in this batch, which may
             // count it toward a lease.
         }
@@ -291,8 +292,9 @@ impl Raft {
 
     /// A leader is known and was heard within the shortest election timeout [Ongaro14 §4.2.3].
     fn ignores_candidates(&self) -> bool {
-        let is_led = self.sticky || self.heard || matches!(self.role, Role::Leader(_));
-        self.config.check_quorum && is_led
+        let has_leader =
+            self.sticky || self.heard_from_leader || matches!(self.role, Role::Leader(_));
+        self.config.check_quorum && has_leader
     }
 
     fn reject_vote(&self, to: NodeId, pre: bool, effects: &mut Effects<Self>) {
@@ -316,14 +318,14 @@ impl Raft {
         effects: &mut Effects<Self>,
     ) {
         // Compare the last term first, then the length; a tie is up to date [Ongaro14 §3.6.1].
-        let own = (self.log.last_epoch().round(), self.log.last());
+        let own_last = (self.log.last_epoch().round(), self.log.last());
         // The log of a disk that is not admitted may lack entries that this node has acknowledged.
-        let up_to_date = (last_term, last) >= own && self.is_admitted();
+        let up_to_date = (last_term, last) >= own_last && self.is_admitted();
         self.note_outranked_candidate(last_term);
         if pre {
             // A pre-vote is not recorded, so several candidates may get one for the same term.
-            let free = term > self.term && term < Self::TERM_LIMIT;
-            if free && up_to_date && !self.ignores_candidates() {
+            let may_vote = term > self.term && term < Self::TERM_LIMIT;
+            if may_vote && up_to_date && !self.ignores_candidates() {
                 effects.send(
                     from,
                     Message::Vote {
@@ -342,8 +344,8 @@ impl Raft {
         }
         // One vote per term. The same candidate may get it again, because the first response may
         // have been lost.
-        let free = self.vote.is_none_or(|vote| vote == from) && self.leader.is_none();
-        if !(free && up_to_date) {
+        let may_vote = self.vote.is_none_or(|vote| vote == from) && self.leader.is_none();
+        if !(may_vote && up_to_date) {
             return self.reject_vote(from, pre, effects);
         }
         if self.vote.is_none() {
@@ -412,9 +414,9 @@ impl Raft {
     pub(crate) fn on_durable(&mut self, lsn: Lsn, effects: &mut Effects<Self>) {
         self.term_record.settle(lsn);
         self.overwrite_record.settle(lsn);
-        if let Some(hung) = &mut self.hung {
+        if let Some(hung) = &mut self.stalled_write {
             hung.settle(lsn);
-            self.hung = Some(*hung).filter(|hung| !hung.is_durable());
+            self.stalled_write = Some(*hung).filter(|hung| !hung.is_durable());
         }
         #[cfg(feature = "faults")]
         if let Some(manifest) = self.late_restore.take() {
@@ -470,16 +472,16 @@ impl Raft {
             uncommitted_bytes: 0,
             committed_bytes: 0,
             waiting: None,
-            idle: 0,
+            idle_checks: 0,
             reads: Reads::default(),
-            rest: LeaderRest::default(),
+            quiescence: LeaderRest::default(),
             transfer: None,
             leaving: false,
         }));
         self.leader = Some(self.config.node);
         self.blocks_election = false;
         self.sticky = false;
-        self.ack = false;
+        self.must_acknowledge = false;
         effects.cancel_timer(Timer::Quiet);
         effects.cancel_timer(Timer::Election);
         let shortest = *self.config.election_timeout.start();
@@ -511,33 +513,33 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if leader.rest.is_resting() {
+        if leader.quiescence.is_resting() {
             return;
         }
         leader.waiting = leader.waiting.filter(|(record, _)| !record.is_durable());
         if let Some((record, checks)) = &mut leader.waiting {
             *checks += 1;
             if shortest * *checks >= *self.config.election_timeout.end() {
-                self.hung = Some(*record);
+                self.stalled_write = Some(*record);
                 self.wake_followers(now, effects);
                 return self.resign(effects);
             }
         }
-        leader.idle += 1;
-        if leader.idle >= Self::IDLE_CHECKS {
+        leader.idle_checks += 1;
+        if leader.idle_checks >= Self::IDLE_CHECKS {
             effects.persist(Record::Commit { index: commit });
         }
         let (last, durable) = (effects.last(), effects.durable());
         if last > durable {
-            let noted = (Since::new(last, durable), 0);
-            leader.waiting.get_or_insert(noted);
-            leader.idle = 0;
+            let last_checked = (Since::new(last, durable), 0);
+            leader.waiting.get_or_insert(last_checked);
+            leader.idle_checks = 0;
         }
-        let heard = leader
+        let responsive = leader
             .progress
             .iter_mut()
             .filter_map(|p| p.check().then_some(p.peer));
-        let active: Vec<NodeId> = heard.collect();
+        let active: Vec<NodeId> = responsive.collect();
         if !self.config.check_quorum
             || self
                 .voters()
@@ -553,8 +555,8 @@ impl Raft {
     /// Reports that a request was certainly not executed. This depends on no durable state, so the
     /// application can look for the leader even while this node's disk hangs.
     pub(crate) fn reject(&self, token: Option<Token>, reason: Reason, effects: &mut Effects<Self>) {
-        let why = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Rejected { token, reason }, why);
+        let justification = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Rejected { token, reason }, justification);
     }
 
     /// Reports each change of leader to the application once.

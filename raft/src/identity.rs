@@ -11,10 +11,10 @@ impl Raft {
     /// Whether the membership at `index` lists this node, with its current disk, as a voter.
     pub(crate) fn votes_in(&self, index: Index, members: &Membership) -> bool {
         let mut voters = members.voters.iter().chain(&members.outgoing);
-        let own = voters.find(|voter| voter.node == self.config.node);
-        own.is_some_and(|own| {
+        let own_entry = voters.find(|voter| voter.node == self.config.node);
+        own_entry.is_some_and(|own_entry| {
             self.own_disk
-                .is_none_or(|disk| disk.is_meant_by(index, own))
+                .is_none_or(|disk| disk.is_meant_by(index, own_entry))
         })
     }
 

@@ -27,7 +27,7 @@ const LEADER_COMPLETENESS: usize = 3;
 const STATE_MACHINE_SAFETY: usize = 4;
 const ONE_VOTE: usize = 5;
 const QUORUM_ON_DISK: usize = 6;
-const KEPT: usize = 7;
+const DURABLE_RECOVERED: usize = 7;
 const SAME_MEMBERSHIP: usize = 8;
 
 /// The history of one cluster.
@@ -48,7 +48,7 @@ pub struct RaftInvariants {
     /// Disks that were replaced. A stale leader may still count their acknowledgements.
     lost: Vec<(NodeId, Disk)>,
     /// Each leader's term, last index and commit index.
-    ends: BTreeMap<NodeId, (u64, Index, Index)>,
+    leader_positions: BTreeMap<NodeId, (u64, Index, Index)>,
     /// The number of voters, until any log contains a membership change, durable or not.
     voters: Option<usize>,
     /// The nodes whose disks were replaced.
@@ -57,7 +57,7 @@ pub struct RaftInvariants {
     memberships: BTreeMap<Index, Membership>,
     /// The incarnation and roster version with which each node was last compared with these.
     compared: BTreeMap<NodeId, (Boot, u64)>,
-    judged: [u64; 9],
+    check_counts: [u64; 9],
 }
 
 /// A node's durable state: a snapshot up to `covered`, and the entries after it.
@@ -71,7 +71,7 @@ struct Disk {
 }
 
 impl Disk {
-    fn holds(&self, index: Index, epoch: Epoch) -> bool {
+    fn contains(&self, index: Index, epoch: Epoch) -> bool {
         index <= self.covered || self.entries.get(&index) == Some(&epoch)
     }
 }
@@ -97,14 +97,14 @@ fn entries(run: &Run) -> impl Iterator<Item = (Index, u64, Epoch)> + '_ {
 }
 
 impl RaftInvariants {
-    fn judge(
+    fn check(
         &mut self,
         property: usize,
-        holds: bool,
+        condition: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.judged[property] += 1;
-        if holds {
+        self.check_counts[property] += 1;
+        if condition {
             return Ok(());
         }
         Err(Violation {
@@ -116,11 +116,11 @@ impl RaftInvariants {
     /// If two logs have an entry with the same index and term, they are identical up to that entry.
     fn log_matching(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, digest, previous) in entries(run) {
-            let known = *self
+            let existing = *self
                 .entries
                 .entry((index, run.epoch()))
                 .or_insert((digest, previous));
-            self.judge(LOG_MATCHING, known == (digest, previous), || {
+            self.check(LOG_MATCHING, existing == (digest, previous), || {
                 format!(
                     "node {node} wrote another entry at {index} of term {}",
                     run.epoch()
@@ -139,8 +139,8 @@ impl RaftInvariants {
         let term = self.terms.get(&node).copied().unwrap_or(u64::MAX);
         for (index, digest, _) in entries(run) {
             let first = (run.epoch(), digest, term);
-            let known = *self.committed.entry(index).or_insert(first);
-            self.judge(STATE_MACHINE_SAFETY, known.1 == digest, || {
+            let existing = *self.committed.entry(index).or_insert(first);
+            self.check(STATE_MACHINE_SAFETY, existing.1 == digest, || {
                 format!("node {node} delivered an entry at {index} that differs from an earlier delivery")
             })?;
         }
@@ -155,8 +155,8 @@ impl RaftInvariants {
         let (last, epoch) = (run.last(), run.epoch());
         let lost = self.lost.iter().map(|(_, disk)| disk);
         let disks = self.disks.values().chain(lost);
-        let holding = disks.filter(|disk| disk.holds(last, epoch)).count();
-        self.judge(QUORUM_ON_DISK, holding >= majority(voters), || {
+        let holding = disks.filter(|disk| disk.contains(last, epoch)).count();
+        self.check(QUORUM_ON_DISK, holding >= majority(voters), || {
             format!("node {node} delivered {last} of term {epoch}, which {holding} disks hold")
         })
     }
@@ -169,15 +169,15 @@ impl RaftInvariants {
         let Some(epoch) = state.log.epoch(index).filter(|e| e.round() == state.term) else {
             return Ok(());
         };
-        let holds = |voter| {
+        let is_durable_on = |voter| {
             let lost = self.lost.iter().filter(|(node, _)| *node == voter);
             let mut disks = lost.map(|(_, disk)| disk).chain(self.disks.get(&voter));
-            disks.any(|disk| disk.holds(index, epoch))
+            disks.any(|disk| disk.contains(index, epoch))
         };
         let is_quorum = state
             .members
-            .any_since(index, |voters| voters.is_quorum(holds));
-        self.judge(QUORUM_ON_DISK, is_quorum, || {
+            .any_since(index, |voters| voters.is_quorum(is_durable_on));
+        self.check(QUORUM_ON_DISK, is_quorum, || {
             format!("node {node} committed {index} of term {epoch}, which no quorum's disks hold")
         })
     }
@@ -185,7 +185,7 @@ impl RaftInvariants {
     /// A restarted node recovers everything that was durable, even if records were released or
     /// rewritten. Checked only after a restart: a running node's log is ahead of its disk, and may
     /// have truncated durable entries.
-    fn kept(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
+    fn check_recovered(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let disk = self.disks.entry(node).or_default();
         let before = disk.boot.replace(state.config.boot());
         if before.is_none() || before == disk.boot {
@@ -195,16 +195,16 @@ impl RaftInvariants {
         let is_found = |(index, epoch): (&Index, &Epoch)| {
             *index <= state.log.base() || state.log.epoch(*index) == Some(*epoch)
         };
-        let holds = disk.covered <= snapshot
+        let is_recovered = disk.covered <= snapshot
             && disk.term <= state.term
             && disk.entries.iter().all(is_found);
-        let held = (
+        let durable = (
             disk.term,
             disk.covered,
             disk.entries.keys().next_back().copied(),
         );
-        self.judge(KEPT, holds, || {
-            let (term, covered, last) = held;
+        self.check(DURABLE_RECOVERED, is_recovered, || {
+            let (term, covered, last) = durable;
             format!(
                 "node {node} starts without all that its disk holds: term {term}, a snapshot up to {covered}, entries up to {last:?}"
             )
@@ -228,7 +228,7 @@ impl RaftInvariants {
             }
             let committed = self.memberships.range(..=index).next_back();
             let committed = committed.map(|(_, members)| members.clone());
-            self.judge(SAME_MEMBERSHIP, committed.as_ref() == Some(members), || {
+            self.check(SAME_MEMBERSHIP, committed.as_ref() == Some(members), || {
                 format!("node {node} has {members:?} at {index}, and the log has {committed:?}")
             })?;
         }
@@ -238,7 +238,7 @@ impl RaftInvariants {
     /// At most one leader per term.
     fn election_safety(&mut self, node: NodeId, term: u64) -> Result<(), Violation> {
         let leader = *self.leaders.entry(term).or_insert(node);
-        self.judge(ELECTION_SAFETY, leader == node, || {
+        self.check(ELECTION_SAFETY, leader == node, || {
             format!("nodes {leader} and {node} both lead term {term}")
         })
     }
@@ -250,12 +250,12 @@ impl RaftInvariants {
             .committed
             .iter()
             .rev()
-            .find(|(_, (_, _, under))| *under < state.term);
+            .find(|(_, (_, _, commit_term))| *commit_term < state.term);
         let Some((index, (epoch, _, _))) = newest.map(|(index, entry)| (*index, *entry)) else {
             return Ok(());
         };
-        let holds = index <= state.log.base() || state.log.epoch(index) == Some(epoch);
-        self.judge(LEADER_COMPLETENESS, holds, || {
+        let has_entry = index <= state.log.base() || state.log.epoch(index) == Some(epoch);
+        self.check(LEADER_COMPLETENESS, has_entry, || {
             format!(
                 "node {node} leads term {} without {index} of term {epoch}",
                 state.term
@@ -266,13 +266,13 @@ impl RaftInvariants {
     /// A leader never overwrites or drops entries of its own log.
     fn leader_append_only(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let end = (state.term, state.log.last(), state.commit);
-        let before = self.ends.insert(node, end);
+        let before = self.leader_positions.insert(node, end);
         if before.is_none_or(|(_, _, commit)| commit != state.commit) {
             self.committed_by_quorum(node, state)?;
         }
         match before {
             Some((term, last, _)) if term == state.term => {
-                self.judge(LEADER_APPEND_ONLY, last <= end.1, || {
+                self.check(LEADER_APPEND_ONLY, last <= end.1, || {
                     format!(
                         "node {node} leads term {term} and went back from {last} to {}",
                         end.1
@@ -306,12 +306,12 @@ impl Invariants<Raft> for RaftInvariants {
             terms: BTreeMap::new(),
             disks: BTreeMap::new(),
             lost: Vec::new(),
-            ends: BTreeMap::new(),
+            leader_positions: BTreeMap::new(),
             voters: Some(config.members.voters.len()),
             memberships: [(Index::ZERO, config.members.clone())].into(),
             compared: BTreeMap::new(),
             replaced: BTreeSet::new(),
-            judged: [0; 9],
+            check_counts: [0; 9],
         }
     }
 
@@ -324,9 +324,9 @@ impl Invariants<Raft> for RaftInvariants {
                 term,
                 vote: Some(vote),
             } => {
-                let known = *self.votes.entry((node, *term)).or_insert(*vote);
-                self.judge(ONE_VOTE, known == *vote, || {
-                    format!("node {node} voted for {known} and {vote} in term {term}")
+                let existing = *self.votes.entry((node, *term)).or_insert(*vote);
+                self.check(ONE_VOTE, existing == *vote, || {
+                    format!("node {node} voted for {existing} and {vote} in term {term}")
                 })
             }
             Record::Append { run } => {
@@ -337,7 +337,7 @@ impl Invariants<Raft> for RaftInvariants {
             }
             Record::Snapshot { manifest } => {
                 let disk = self.disks.entry(node).or_default();
-                if !disk.holds(manifest.index, manifest.epoch) {
+                if !disk.contains(manifest.index, manifest.epoch) {
                     disk.entries.clear();
                 }
                 disk.covered = disk.covered.max(manifest.index);
@@ -370,7 +370,7 @@ impl Invariants<Raft> for RaftInvariants {
 
     fn stepped(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         debug_assert!(state.delivered_index <= state.commit && state.commit <= state.log.last());
-        self.kept(node, state)?;
+        self.check_recovered(node, state)?;
         self.same_membership(node, state)?;
         self.terms.insert(node, state.term);
         let snapshot = state.members.snapshot().map_or(Index::ZERO, |m| m.index);
@@ -380,7 +380,7 @@ impl Invariants<Raft> for RaftInvariants {
         match state.role {
             Role::Leader(_) => self.leader_append_only(node, state),
             _ => {
-                self.ends.remove(&node);
+                self.leader_positions.remove(&node);
                 Ok(())
             }
         }
@@ -395,6 +395,6 @@ impl Invariants<Raft> for RaftInvariants {
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

@@ -62,7 +62,7 @@ impl Configurations {
     /// Like [`as_of`](Self::as_of), with the index of the entry or snapshot that holds the
     /// membership.
     pub(crate) fn entry_as_of(&self, index: Index) -> &(Index, Membership) {
-        let before = |(at, _): &&(Index, Membership)| *at <= index;
+        let before = |(entry_index, _): &&(Index, Membership)| *entry_index <= index;
         let newest = self.appended.iter().rev().find(before);
         newest.unwrap_or(&self.base)
     }
@@ -91,14 +91,17 @@ impl Configurations {
         self.changes.0 += 1;
     }
 
-    /// Whether `holds` is true for the voters as of `index`, or for any later voters. `index` must
-    /// not be older than the base.
-    pub(crate) fn any_since(&self, index: Index, holds: impl Fn(&Joint) -> bool) -> bool {
-        let later = self.appended.iter().filter(|(at, _)| *at > index);
-        let later = later.map(|(_, membership)| membership);
+    /// Whether `predicate` is true for the voters as of `index`, or for any later voters. `index`
+    /// must not be older than the base.
+    pub(crate) fn any_since(&self, index: Index, predicate: impl Fn(&Joint) -> bool) -> bool {
+        let newer = self
+            .appended
+            .iter()
+            .filter(|(entry_index, _)| *entry_index > index);
+        let newer = newer.map(|(_, membership)| membership);
         core::iter::once(self.as_of(index))
-            .chain(later)
-            .any(|membership| holds(&joint(membership)))
+            .chain(newer)
+            .any(|membership| predicate(&joint(membership)))
     }
 
     pub(crate) const fn voters(&self) -> &Joint {
@@ -212,9 +215,9 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let keeping = leader.progress.iter().filter(|p| p.keeps_up());
-        let keeping: Vec<NodeId> = keeping.map(|p| p.peer).collect();
-        let keeps_up = |node| node == self.config.node || keeping.contains(&node);
+        let up_to_date = leader.progress.iter().filter(|p| p.keeps_up());
+        let up_to_date: Vec<NodeId> = up_to_date.map(|p| p.peer).collect();
+        let keeps_up = |node| node == self.config.node || up_to_date.contains(&node);
         if joint(next).is_quorum(keeps_up) {
             return None;
         }
@@ -327,9 +330,10 @@ impl Raft {
             return;
         };
         let (index, members) = self.members.newest();
-        let own = (self.log.last_epoch().round(), self.log.last());
-        let knows = *index <= self.commit && *index > Index::ZERO && (*last_term, *last) < own;
-        if knows && !members.nodes().contains(&from) {
+        let own_last = (self.log.last_epoch().round(), self.log.last());
+        let is_removal_certain =
+            *index <= self.commit && *index > Index::ZERO && (*last_term, *last) < own_last;
+        if is_removal_certain && !members.nodes().contains(&from) {
             let (term, index, members) = (self.term, *index, Box::new(members.clone()));
             effects.send(
                 from,
@@ -350,8 +354,8 @@ impl Raft {
             last, last_term, ..
         } = message
         {
-            let own = (self.log.last_epoch().round(), self.log.last());
-            self.is_outdated |= (*last_term, *last) > own && !self.voters().contains(from);
+            let own_last = (self.log.last_epoch().round(), self.log.last());
+            self.is_outdated |= (*last_term, *last) > own_last && !self.voters().contains(from);
         }
     }
 

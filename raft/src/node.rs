@@ -53,11 +53,11 @@ pub(crate) struct Leader {
     /// Payload bytes committed since the last heartbeat.
     pub(crate) committed_bytes: usize,
     pub(crate) reads: Reads,
-    pub(crate) rest: LeaderRest,
+    pub(crate) quiescence: LeaderRest,
     /// A record that is not durable yet, and the number of quorum checks that it has waited.
     pub(crate) waiting: Option<(Since, u32)>,
     /// Quorum checks since the last local disk write.
-    pub(crate) idle: u8,
+    pub(crate) idle_checks: u8,
     /// The pending leadership transfer.
     pub(crate) transfer: Option<crate::transfer::LeadershipTransfer>,
     /// The leader is no longer a voter. It commits the entries that it has accepted, and accepts no
@@ -107,15 +107,15 @@ pub struct Raft {
     pub(crate) sticky: bool,
     /// The leader was heard in this batch, so the election timeout restarts at the end of the
     /// batch.
-    pub(crate) heard: bool,
+    pub(crate) heard_from_leader: bool,
     /// Snapshot progress reports since the leader's last message.
-    pub(crate) reports: u8,
+    pub(crate) snapshot_reports: u8,
     /// Highest index known to match the current leader's log [Ongaro14 §3.5].
     pub(crate) verified: Index,
     /// The current leader's commit index.
     pub(crate) leader_commit: Index,
     /// An acknowledgement to the leader is due.
-    pub(crate) ack: bool,
+    pub(crate) must_acknowledge: bool,
     pub(crate) members: crate::membership::Configurations,
     /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
@@ -131,7 +131,7 @@ pub struct Raft {
     pub(crate) blocks_election: bool,
     /// The record on which the disk hung while this node led. It does not campaign until that
     /// record is durable.
-    pub(crate) hung: Option<Since>,
+    pub(crate) stalled_write: Option<Since>,
     pub(crate) marks: IgnoredInEq<crate::reclaim::Marks>,
     /// Idle heartbeats after which a leader offers to quiesce. `None` disables quiescence.
     pub(crate) quiesce_after: Option<u8>,

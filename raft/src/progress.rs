@@ -54,7 +54,7 @@ pub(crate) enum Flow {
 /// The snapshot offered to a follower. The leader sticks to it, because offering a newer one would
 /// discard the part already transferred.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Offered {
+struct SnapshotOffer {
     manifest: Box<Manifest>,
     /// The highest byte offset that has arrived.
     bytes: u64,
@@ -88,7 +88,7 @@ pub(crate) struct Progress {
     /// Whether the follower has responded since the last quorum check.
     pub(crate) active: bool,
     /// Whether it responded between the last two quorum checks.
-    lately: bool,
+    was_recently_active: bool,
     /// Set for every voter while the responsive, up-to-date nodes do not form a quorum. Commits may
     /// then depend on this follower, so it is not throttled.
     pub(crate) is_needed: bool,
@@ -102,17 +102,17 @@ pub(crate) struct Progress {
     pub(crate) accepted_quiesce_round: u64,
     /// An entry to resend although the follower may have it. The response reveals how far the logs
     /// match.
-    pub(crate) again: Option<Index>,
+    pub(crate) resend_entry: Option<Index>,
     /// Payload bytes acknowledged since the last heartbeat.
     recently_acked_bytes: usize,
     /// How often the in-flight limit was doubled because the follower was not catching up.
-    haste: u32,
+    window_doublings: u32,
     /// When the newest append was sent, and `next` at the last heartbeat. Omitting a heartbeat is
     /// like losing it, so the model checker need not tell these states apart.
     pub(crate) appended_at: IgnoredInEq<Time>,
     next_at_heartbeat: IgnoredInEq<Index>,
     /// Invariant: `Some` while `flow` is [`Flow::Snapshot`].
-    offered: Option<Offered>,
+    offered: Option<SnapshotOffer>,
     /// The model checker's disks lose nothing, so it need not tell these states apart.
     contradictions: IgnoredInEq<Contradictions>,
     /// The voter has lost acknowledged entries in this term, as on an old copy of its disk.
@@ -130,15 +130,15 @@ impl Progress {
             inflight_bytes: 0,
             announced: Index::ZERO,
             active: true,
-            lately: false,
+            was_recently_active: false,
             is_needed: false,
             stalled_at: None,
             backoff: Backoff::new(1),
             round: 0,
             accepted_quiesce_round: 0,
-            again: None,
+            resend_entry: None,
             recently_acked_bytes: 0,
-            haste: 0,
+            window_doublings: 0,
             appended_at: IgnoredInEq(Time::ZERO),
             next_at_heartbeat: IgnoredInEq(last.next()),
             offered: None,
@@ -225,31 +225,34 @@ impl Progress {
         self.inflight_bytes = 0;
     }
 
-    /// Handles a rejection: the follower's log does not match at `asked`, but may match at `hint`.
-    /// Returns false, and leaves `next` unchanged, if the rejection is stale.
-    pub(crate) fn on_rejected(&mut self, asked: Index, hint: Index, votes: bool) -> bool {
+    /// Handles a rejection: the follower's log does not match at `rejected_index`, but may match at
+    /// `hint`. Returns false, and leaves `next` unchanged, if the rejection is stale.
+    pub(crate) fn on_rejected(&mut self, rejected_index: Index, hint: Index, votes: bool) -> bool {
         self.active = true;
         let is_current = match self.flow {
-            Flow::Probe(_) => asked == self.next.previous(),
+            Flow::Probe(_) => rejected_index == self.next.previous(),
             Flow::Replicate => true,
             Flow::Snapshot(_) => false,
         };
-        if is_current && !votes && asked <= self.matched {
+        if is_current && !votes && rejected_index <= self.matched {
             // The learner has lost its disk, and with it the entries it acknowledged. Resetting is
             // safe, because a learner's acknowledgements commit nothing.
             self.matched = Index::ZERO;
         }
-        if is_current && votes && (Index(1)..=self.matched).contains(&asked) {
+        if is_current && votes && (Index(1)..=self.matched).contains(&rejected_index) {
             self.on_contradiction();
         }
-        let fresh = is_current && asked > self.matched;
+        let fresh = is_current && rejected_index > self.matched;
         if fresh {
             // The rejection proves that appends were lost, not slow. Without this reset, every loss
             // would double the wait, and a lossy link would end up with seconds between appends.
             self.backoff = Backoff::new(1);
             self.clear_inflight();
             self.flow = Flow::Probe(false);
-            self.next = hint.min(asked.previous()).next().max(self.matched.next());
+            self.next = hint
+                .min(rejected_index.previous())
+                .next()
+                .max(self.matched.next());
         }
         fresh
     }
@@ -269,7 +272,7 @@ impl Progress {
             (self.matched, self.has_lost_entries) = (Index::ZERO, true);
         } else if contradictions.rounds > 1 {
             // If the rejections were only late, the response to this entry clears the suspicion.
-            self.again = Some(self.matched);
+            self.resend_entry = Some(self.matched);
         }
     }
 
@@ -300,17 +303,19 @@ impl Progress {
             Flow::Replicate => !self.inflight.is_empty(),
             Flow::Snapshot(_) => false,
         };
-        let noted = self.stalled_at.filter(|_| waiting);
-        let is_stalled = noted.is_some_and(|(matched, _)| matched == self.matched);
+        let stall = self.stalled_at.filter(|_| waiting);
+        let is_stalled = stall.is_some_and(|(matched, _)| matched == self.matched);
         if !is_stalled {
-            if noted.is_some() {
+            if stall.is_some() {
                 self.backoff.answered();
             }
             self.stalled_at = waiting.then_some((self.matched, round));
-        } else if noted.is_some_and(|(_, noted)| self.round >= noted) && self.backoff.is_due() {
+        } else if stall.is_some_and(|(_, stall_round)| self.round >= stall_round)
+            && self.backoff.is_due()
+        {
             self.stalled_at = None;
             match self.flow {
-                Flow::Replicate => self.again = Some(self.next.previous()),
+                Flow::Replicate => self.resend_entry = Some(self.next.previous()),
                 _ => self.flow = Flow::Probe(false),
             }
         }
@@ -325,20 +330,20 @@ impl Progress {
 
     /// Starts a new quorum check period. Returns whether the follower responded in the last one.
     pub(crate) const fn check(&mut self) -> bool {
-        self.lately = self.active;
+        self.was_recently_active = self.active;
         self.active = false;
-        self.lately
+        self.was_recently_active
     }
 
     /// Marks the follower as unreachable.
     pub(crate) const fn lose(&mut self) {
-        (self.active, self.lately) = (false, false);
+        (self.active, self.was_recently_active) = (false, false);
     }
 
     /// Whether the follower has responded recently. Includes the previous check period, because
     /// `active` is false for everyone right after a check.
     pub(crate) const fn is_heard(&self) -> bool {
-        self.active || self.lately
+        self.active || self.was_recently_active
     }
 
     /// Whether the follower is responsive, has a known match index, and needs no snapshot.
@@ -357,7 +362,7 @@ impl Progress {
         if self.next.0 > commit.0 || self.is_needed {
             return usize::MAX;
         }
-        CATCH_UP_BYTES_MIN.saturating_mul(1 << self.haste)
+        CATCH_UP_BYTES_MIN.saturating_mul(1 << self.window_doublings)
     }
 
     /// Adjusts the in-flight limit after a heartbeat interval in which `committed` bytes were
@@ -365,15 +370,15 @@ impl Progress {
     pub(crate) fn measure(&mut self, commit: Index, committed: usize) {
         let acked_bytes = core::mem::take(&mut self.recently_acked_bytes);
         if self.next > commit {
-            self.haste = 0;
+            self.window_doublings = 0;
             self.offered = self.offered.take().filter(|o| !o.is_installed);
         } else if acked_bytes > 0
             && acked_bytes < CATCH_UP_RATE_MIN.max(2 * committed)
-            && self.haste < DOUBLINGS_MAX
+            && self.window_doublings < DOUBLINGS_MAX
         {
             // A higher limit would not help a follower that acknowledges nothing, for example while
             // it restores a snapshot.
-            self.haste += 1;
+            self.window_doublings += 1;
         }
     }
 
@@ -392,9 +397,9 @@ impl Progress {
     pub(crate) fn needs_snapshot(&mut self, manifest: Box<Manifest>) {
         self.clear_inflight();
         self.flow = Flow::Snapshot(manifest.index);
-        let again = self.offered.take();
-        let again = again.filter(|o| !o.is_installed && o.manifest == manifest);
-        self.offered = again.or(Some(Offered {
+        let previous_offer = self.offered.take();
+        let previous_offer = previous_offer.filter(|o| !o.is_installed && o.manifest == manifest);
+        self.offered = previous_offer.or(Some(SnapshotOffer {
             manifest,
             bytes: 0,
             failed_at: 0,
@@ -415,7 +420,7 @@ impl Progress {
     /// rounds, or longer for a [large snapshot](RESTORE_BYTES).
     pub(crate) fn needs_log_after(&self, rounds: u16) -> Option<(Index, u64)> {
         let is_moving =
-            |o: &&Offered| u64::from(o.quiet / rounds) <= o.manifest.size / RESTORE_BYTES;
+            |o: &&SnapshotOffer| u64::from(o.quiet / rounds) <= o.manifest.size / RESTORE_BYTES;
         let offered = self.offered.as_ref().filter(is_moving)?;
         let last = if offered.is_installed {
             self.matched
@@ -490,16 +495,16 @@ mod tests {
     fn repeated_losses_do_not_delay_the_retransmission() {
         let (mut progress, mut round) = (straggler(10), 0);
         let mut rounds_until_resent = || {
-            let (lost, began) = (progress.next, round);
+            let (lost, first_round) = (progress.next, round);
             progress.sent(lost.next(), 1);
-            while progress.again.take().is_none() {
+            while progress.resend_entry.take().is_none() {
                 round += 1;
                 progress.tick(round);
                 progress.round = round;
             }
             progress.on_rejected(lost, lost.previous(), true);
             progress.accepted(lost.next());
-            round - began
+            round - first_round
         };
         assert_eq!([(); 8].map(|()| rounds_until_resent()), [2; 8]);
     }
@@ -532,7 +537,10 @@ mod tests {
         );
         progress.accepted(COMMIT);
         progress.measure(COMMIT, 1_000);
-        assert_eq!(progress.haste, 0, "the next catch-up starts from zero");
+        assert_eq!(
+            progress.window_doublings, 0,
+            "the next catch-up starts from zero"
+        );
     }
 
     /// However fast the log grows, the limit keeps growing until the window is full.
@@ -550,11 +558,11 @@ mod tests {
         progress.sent(Index(11), 1);
         for round in 1..=12 {
             progress.tick(round);
-            assert_eq!(progress.again, None);
+            assert_eq!(progress.resend_entry, None);
         }
         progress.round = 1;
         progress.tick(13);
-        assert_eq!(progress.again, Some(Index(11)));
+        assert_eq!(progress.resend_entry, Some(Index(11)));
         assert_eq!(
             (&progress.flow, progress.next),
             (&Flow::Replicate, Index(12))
@@ -566,14 +574,14 @@ mod tests {
     fn slow_link_causes_almost_no_retransmission() {
         let mut progress = straggler(10);
         (11..=26).for_each(|entry| progress.sent(Index(entry), 1 << 20));
-        let mut again = Vec::new();
+        let mut resent = Vec::new();
         for round in 1..=200 {
             progress.tick(round);
-            again.extend(progress.again.take());
+            resent.extend(progress.resend_entry.take());
             progress.round = round;
         }
         assert_eq!(progress.next, Index(27));
-        assert!(again.len() < 10 && again.iter().all(|entry| *entry == Index(26)));
+        assert!(resent.len() < 10 && resent.iter().all(|entry| *entry == Index(26)));
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl Raft {
     #[must_use]
     pub fn is_resting(&self) -> bool {
         match &self.role {
-            Role::Leader(leader) => leader.rest.is_resting(),
+            Role::Leader(leader) => leader.quiescence.is_resting(),
             _ => self.quiesced_round.is_some(),
         }
     }
@@ -68,12 +68,12 @@ impl Raft {
             return;
         }
         if let Role::Leader(leader) = &mut self.role {
-            let may_rest = leader.rest.may_followers_rest();
-            leader.rest.busy();
+            let may_quiesce = leader.quiescence.may_followers_rest();
+            leader.quiescence.busy();
             // The messages for the request are sent at the end of the batch, and wake the
             // followers.
             self.wake_leader(effects);
-            if may_rest
+            if may_quiesce
                 && self.config.lease_percent.is_some()
                 && matches!(request, Request::Read { .. })
             {
@@ -104,18 +104,20 @@ impl Raft {
                 if own_term && is_answer {
                     return;
                 }
-                leader.rest.interrupt();
+                leader.quiescence.interrupt();
                 if self.wake_leader(effects) {
                     self.on_heartbeat_due(now, effects);
                 }
             }
             _ if self.quiesced_round.is_some() => {
-                let leads = own_term && self.leader == Some(from);
+                let is_from_leader = own_term && self.leader == Some(from);
                 match message {
                     // `on_heartbeat` decides by the round number.
-                    Message::Heartbeat { .. } if leads => {}
+                    Message::Heartbeat { .. } if is_from_leader => {}
                     // A leader that sends new entries is awake, and need not be woken.
-                    Message::Append { run, .. } if leads && run.last() > self.log.last() => {
+                    Message::Append { run, .. }
+                        if is_from_leader && run.last() > self.log.last() =>
+                    {
                         self.wake_follower(false, effects);
                     }
                     _ => {
@@ -158,7 +160,7 @@ impl Raft {
         };
         let is_idle = self.is_idle();
         match &mut self.role {
-            Role::Leader(leader) => leader.rest.offers(is_idle, after),
+            Role::Leader(leader) => leader.quiescence.offers(is_idle, after),
             _ => false,
         }
     }
@@ -170,8 +172,9 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (rest, followers, alone) = (leader.rest, &leader.progress, self.skips_consent());
-        let accepts = |p: &Progress| rest.counts(p.accepted_quiesce_round) || alone;
+        let (rest, followers, skips_consent) =
+            (leader.quiescence, &leader.progress, self.skips_consent());
+        let accepts = |p: &Progress| rest.counts(p.accepted_quiesce_round) || skips_consent;
         let has_accepted = |node| followers.iter().any(|p| p.peer == node && accepts(p));
         let is_agreed = followers
             .iter()
@@ -185,7 +188,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        leader.rest.begin();
+        leader.quiescence.begin();
         for progress in &mut leader.progress {
             // While quiesced, `active` means that the follower accepted and has not been reported
             // unreachable.
@@ -202,11 +205,11 @@ impl Raft {
         (from, round, accepts): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
-        let (alone, last) = (self.skips_consent(), self.log.last());
+        let (skips_consent, last) = (self.skips_consent(), self.log.last());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !leader.rest.counts(round) || alone {
+        if !leader.quiescence.counts(round) || skips_consent {
             return;
         }
         let follower = leader.progress.iter_mut().find(|p| p.peer == from);
@@ -216,7 +219,7 @@ impl Raft {
         } else {
             // The follower is awake, whatever it accepted before. Or it was away and its
             // acknowledgements were lost.
-            leader.rest.interrupt();
+            leader.quiescence.interrupt();
             if self.wake_leader(effects) {
                 self.on_heartbeat_due(now, effects);
             }
@@ -236,7 +239,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
-        if !leader.rest.end() {
+        if !leader.quiescence.end() {
             return false;
         }
         let (heartbeat, shortest) = (self.config.heartbeat, *self.config.election_timeout.start());
@@ -281,13 +284,17 @@ impl Raft {
     }
 
     /// Unquiesces a follower and restarts its timers as if it had just heard from the leader. If
-    /// `tells` is set, also prompts the leader for a heartbeat. Returns whether this node was
-    /// quiesced.
-    pub(crate) fn wake_follower(&mut self, tells: bool, effects: &mut Effects<Self>) -> bool {
+    /// `notify_leader` is set, also prompts the leader for a heartbeat. Returns whether this node
+    /// was quiesced.
+    pub(crate) fn wake_follower(
+        &mut self,
+        notify_leader: bool,
+        effects: &mut Effects<Self>,
+    ) -> bool {
         if self.quiesced_round.take().is_none() {
             return false;
         }
-        if let Some(leader) = self.leader.filter(|_| tells) {
+        if let Some(leader) = self.leader.filter(|_| notify_leader) {
             self.respond_to_heartbeat(leader, 0, effects);
         }
         self.sticky = true;
@@ -300,11 +307,11 @@ impl Raft {
     /// quorum checks.
     pub(crate) fn respond_to_heartbeat(&self, to: NodeId, round: u64, effects: &mut Effects<Self>) {
         let term = self.term;
-        let heard = Message::Heard { term, round };
+        let response = Message::Heard { term, round };
         if self.term_record.is_durable() {
-            effects.send_early(to, heard, Early::Authority(self.authority()));
+            effects.send_early(to, response, Early::Authority(self.authority()));
         } else {
-            effects.send(to, heard);
+            effects.send(to, response);
         }
     }
 }
@@ -329,11 +336,11 @@ impl Raft {
             return;
         }
         let (node, term, commit) = (self.config.node, self.term, self.commit);
-        let why = Early::Authority(self.authority());
+        let justification = Early::Authority(self.authority());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !leader.rest.is_resting() {
+        if !leader.quiescence.is_resting() {
             return;
         }
         let progress = &mut leader.progress;
@@ -355,6 +362,6 @@ impl Raft {
             commit,
             round,
         };
-        effects.send_early(lost, heartbeat, why);
+        effects.send_early(lost, heartbeat, justification);
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct Reads {
     /// earlier terms' commits.
     may_serve: bool,
     /// Start times of unconfirmed rounds. Tracked only if leases are enabled.
-    begun: VecDeque<(u64, Time)>,
+    round_starts: VecDeque<(u64, Time)>,
     /// Start time of the latest confirmed round, from which the lease is measured.
     confirmed: Option<Time>,
     /// Whether lease reads are disabled for the rest of this term.
@@ -86,18 +86,18 @@ impl Reads {
             read.round.get_or_insert(self.round);
         }
         if lease && !self.lease_void {
-            self.begun.push_back((self.round, now));
+            self.round_starts.push_back((self.round, now));
         }
         self.round
     }
 
     pub(crate) fn take_all(&mut self) -> Vec<Token> {
         // Other nodes detect the leader change themselves, and reject their own reads.
-        let own = |read: PendingRead| match read.reader {
+        let local_token = |read: PendingRead| match read.reader {
             Reader::Own(token) => Some(token),
             Reader::Peer(..) => None,
         };
-        self.waiting.drain(..).filter_map(own).collect()
+        self.waiting.drain(..).filter_map(local_token).collect()
     }
 
     pub(crate) fn cancel(&mut self, token: Token) {
@@ -109,19 +109,19 @@ impl Reads {
     pub(crate) fn void_lease(&mut self) {
         self.lease_void = true;
         self.confirmed = None;
-        self.begun.clear();
+        self.round_starts.clear();
     }
 
     /// Records that a quorum has responded to `round`, and moves the reads that this confirms to
     /// `ready`.
     fn confirm(&mut self, round: u64, commit: Index, ready: &mut Vec<(Reader, Index)>) {
-        while let Some((begun, at)) = self.begun.front().copied()
-            && begun <= round
+        while let Some((started_round, started_at)) = self.round_starts.front().copied()
+            && started_round <= round
         {
             // Measure the lease from the start of the round. Each follower restarted its election
             // timeout later than that, so the lease expires first.
-            self.confirmed = Some(at);
-            self.begun.pop_front();
+            self.confirmed = Some(started_at);
+            self.round_starts.pop_front();
         }
         if !self.may_serve {
             return;
@@ -202,8 +202,8 @@ impl Raft {
             && let Some(confirmed) = leader.reads.confirmed
             && now < confirmed + shortest * u32::from(percent) / 100
         {
-            let why = Early::LeaseHolds;
-            return self.complete_read(reader, commit, why, effects);
+            let justification = Early::LeaseHolds;
+            return self.complete_read(reader, commit, justification, effects);
         }
         if planted!(self.config, AnswersUnconfirmed) && matches!(reader, Reader::Peer(..)) {
             return self.complete_read(reader, commit, Early::QuorumHolds, effects);
@@ -274,10 +274,10 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let (own, progress) = (leader.reads.round, &leader.progress);
+        let (own_round, progress) = (leader.reads.round, &leader.progress);
         let round_of = |voter| {
             if voter == node {
-                own
+                own_round
             } else {
                 progress
                     .iter()
@@ -300,9 +300,17 @@ impl Raft {
         }
     }
 
-    fn complete_read(&self, reader: Reader, index: Index, why: Early, effects: &mut Effects<Self>) {
+    fn complete_read(
+        &self,
+        reader: Reader,
+        index: Index,
+        justification: Early,
+        effects: &mut Effects<Self>,
+    ) {
         match reader {
-            Reader::Own(token) => effects.emit_early(Event::ReadReady { token, index }, why),
+            Reader::Own(token) => {
+                effects.emit_early(Event::ReadReady { token, index }, justification)
+            }
             Reader::Peer(node, boot, number) => {
                 let response = Message::ReadIndexed {
                     term: self.term,
@@ -310,7 +318,7 @@ impl Raft {
                     number,
                     index,
                 };
-                effects.send_early(node, response, why);
+                effects.send_early(node, response, justification);
             }
         }
     }
@@ -318,16 +326,21 @@ impl Raft {
     /// Cancels any kind of request that the application no longer awaits. Proposals and leadership
     /// transfers continue without their token.
     pub(crate) fn cancel(&mut self, token: Token) {
-        self.forwarded.waiting.retain(|(held, _)| *held != token);
+        self.forwarded
+            .waiting
+            .retain(|(pending_token, _)| *pending_token != token);
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.cancel(token);
-            let proposed = leader.proposed.iter_mut().map(|(held, _)| held);
+            let proposed = leader
+                .proposed
+                .iter_mut()
+                .map(|(pending_token, _)| pending_token);
             let transfer = leader
                 .transfer
                 .iter_mut()
                 .map(|transfer| &mut transfer.token);
-            for held in proposed.chain(transfer) {
-                held.take_if(|held| *held == token);
+            for pending_token in proposed.chain(transfer) {
+                pending_token.take_if(|pending_token| *pending_token == token);
             }
         }
     }
@@ -340,7 +353,7 @@ pub(crate) struct Forwarded {
     number: u64,
     waiting: VecDeque<(Token, Option<u64>)>,
     /// Consecutive retries without a response.
-    asked_again: u32,
+    retries: u32,
 }
 
 impl Forwarded {
@@ -362,12 +375,12 @@ impl Raft {
     }
 
     fn forward(&mut self, effects: &mut Effects<Self>) {
-        let elsewhere = self.leader.filter(|leader| *leader != self.config.node);
-        let Some(leader) = elsewhere else {
+        let remote_leader = self.leader.filter(|leader| *leader != self.config.node);
+        let Some(leader) = remote_leader else {
             return self.reject_forwarded(effects);
         };
         // One timer covers all outstanding requests. New reads must not postpone it.
-        let waits = self
+        let has_unsent = self
             .forwarded
             .waiting
             .front()
@@ -376,8 +389,8 @@ impl Raft {
         for (_, number) in &mut self.forwarded.waiting {
             number.get_or_insert(self.forwarded.number);
         }
-        self.ask(leader, effects);
-        if !waits {
+        self.send_read_index(leader, effects);
+        if !has_unsent {
             self.await_read_index(effects);
         }
     }
@@ -389,11 +402,11 @@ impl Raft {
         if self.forwarded.waiting.is_empty() {
             return;
         }
-        self.forwarded.asked_again += 1;
-        let asked_for = self.config.heartbeat * self.forwarded.asked_again;
+        self.forwarded.retries += 1;
+        let asked_for = self.config.heartbeat * self.forwarded.retries;
         match self.leader {
             Some(leader) if asked_for < *self.config.election_timeout.end() => {
-                self.ask(leader, effects);
+                self.send_read_index(leader, effects);
                 self.await_read_index(effects);
             }
             _ => self.reject_forwarded(effects),
@@ -402,16 +415,16 @@ impl Raft {
 
     /// Sends the latest `ReadIndex` request. It depends on no local state except the term, so it
     /// bypasses pending disk writes once the term is durable.
-    fn ask(&self, leader: NodeId, effects: &mut Effects<Self>) {
-        let question = Message::ReadIndex {
+    fn send_read_index(&self, leader: NodeId, effects: &mut Effects<Self>) {
+        let request = Message::ReadIndex {
             term: self.term,
             boot: self.config.boot(),
             number: self.forwarded.number,
         };
         if self.term_record.is_durable() {
-            effects.send_early(leader, question, Early::Authority(self.authority()));
+            effects.send_early(leader, request, Early::Authority(self.authority()));
         } else {
-            effects.send(leader, question);
+            effects.send(leader, request);
         }
     }
 
@@ -432,9 +445,9 @@ impl Raft {
         if boot != self.config.boot() && !planted!(self.config, AnswersAcrossRuns) {
             return;
         }
-        self.forwarded.asked_again = 0;
-        while let Some((token, asked)) = self.forwarded.waiting.front().copied()
-            && asked.is_some_and(|asked| asked <= number)
+        self.forwarded.retries = 0;
+        while let Some((token, request_number)) = self.forwarded.waiting.front().copied()
+            && request_number.is_some_and(|request_number| request_number <= number)
         {
             effects.emit_early(Event::ReadReady { token, index }, Early::QuorumHolds);
             self.forwarded.waiting.pop_front();
@@ -450,7 +463,7 @@ impl Raft {
             return;
         }
         effects.cancel_timer(Timer::Reads);
-        self.forwarded.asked_again = 0;
+        self.forwarded.retries = 0;
         let hint = self.leader;
         while let Some((token, _)) = self.forwarded.waiting.pop_front() {
             self.reject(Some(token), Reason::NotLeader { hint }, effects);

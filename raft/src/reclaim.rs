@@ -43,8 +43,8 @@ impl Marks {
             self.entries.pop_back();
         }
         self.unmarked_bytes += bytes;
-        let is_due = self.entries.back().is_none_or(|(at, mark)| {
-            let is_far = self.unmarked_bytes > MARK_BYTES || at.0 + MARK_RECORDS <= lsn.0;
+        let is_due = self.entries.back().is_none_or(|(mark_lsn, mark)| {
+            let is_far = self.unmarked_bytes > MARK_BYTES || mark_lsn.0 + MARK_RECORDS <= lsn.0;
             // In a long log, additional marks would only displace the older ones.
             mark.0 + MARK_INTERVAL <= first.0 || (is_far && self.entries.len() < MARKS_MAX / 4)
         });
@@ -59,8 +59,8 @@ impl Marks {
 
     /// An upper bound on the indexes stored in records before `before`.
     fn last_before(&self, before: Lsn) -> Index {
-        let later = self.entries.iter().find(|(lsn, _)| *lsn >= before);
-        later.map_or(Index(u64::MAX), |(_, first)| first.previous())
+        let next_mark = self.entries.iter().find(|(lsn, _)| *lsn >= before);
+        next_mark.map_or(Index(u64::MAX), |(_, first)| first.previous())
     }
 
     /// Notes that a snapshot covers the entries up to `base`.

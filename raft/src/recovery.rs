@@ -108,7 +108,11 @@ impl Recovery {
             self.log.reset(before, run.previous());
             self.members.truncate(Index::ZERO);
             // The gap may have held only entries that this run overwrites.
-            if self.snapshot.as_ref().is_some_and(|it| it.index == before) {
+            if self
+                .snapshot
+                .as_ref()
+                .is_some_and(|manifest| manifest.index == before)
+            {
                 self.begin_at_snapshot();
             }
         }
@@ -117,7 +121,11 @@ impl Recovery {
     /// Makes the last snapshot the base of the log, unless entries are missing between the two.
     fn begin_at_snapshot(&mut self) {
         let base = self.log.base();
-        if let Some(manifest) = self.snapshot.as_ref().filter(|it| it.index >= base) {
+        if let Some(manifest) = self
+            .snapshot
+            .as_ref()
+            .filter(|manifest| manifest.index >= base)
+        {
             self.provisional = false;
             self.members.restored(manifest.clone());
         }
@@ -146,18 +154,18 @@ impl Recovery {
             leader: None,
             reported_leader: None,
             sticky: false,
-            heard: false,
-            reports: 0,
+            heard_from_leader: false,
+            snapshot_reports: 0,
             verified: Index::ZERO,
             leader_commit: Index::ZERO,
-            ack: false,
+            must_acknowledge: false,
             members: self.members,
             own_disk: IgnoredInEq(None),
             forwarded: Forwarded::default(),
             is_removed: false,
             is_outdated: false,
             blocks_election: false,
-            hung: None,
+            stalled_write: None,
             marks: IgnoredInEq(self.marks),
             quiesce_after: None,
             quiesced_round: None,

@@ -18,7 +18,7 @@ use core::time::Duration;
 
 /// Marks all voters as needed if the leader and its responsive, up-to-date followers are not a
 /// quorum.
-fn find_needed(progress: &mut [Progress], node: NodeId, commit: Index, voters: &Joint) {
+fn mark_needed_voters(progress: &mut [Progress], node: NodeId, commit: Index, voters: &Joint) {
     let keeps_up = |p: &Progress| p.is_heard() && p.next > commit;
     let others: Vec<NodeId> = progress
         .iter()
@@ -49,9 +49,9 @@ impl Raft {
         }
         let bytes = commands.payload_bytes();
         // With nothing uncommitted, accept a proposal of any size, or it could never succeed.
-        let full = leader.uncommitted_bytes > 0 && leader.uncommitted_bytes + bytes > bound;
+        let is_full = leader.uncommitted_bytes > 0 && leader.uncommitted_bytes + bytes > bound;
         // During a transfer the log must stop growing, so that the target can catch up.
-        if leader.transfer.is_some() || full {
+        if leader.transfer.is_some() || is_full {
             return self.reject(token, Reason::Busy, effects);
         }
         if commands.is_empty() {
@@ -71,7 +71,7 @@ impl Raft {
             run.epoch() == Epoch::of_term(self.term),
             "log matching: a leader creates entries only in its own term"
         );
-        leader.rest.busy();
+        leader.quiescence.busy();
         let lsn = effects.persist(Record::Append { run: run.clone() });
         self.marks.appended(lsn, run.first(), run.payload_bytes());
         leader.unsynced.push(lsn, run.last());
@@ -95,7 +95,7 @@ impl Raft {
     #[inline]
     fn append_proposed(&mut self, effects: &mut Effects<Self>) {
         let epoch = self.epoch();
-        let why = Early::Authority(self.authority());
+        let justification = Early::Authority(self.authority());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -104,7 +104,7 @@ impl Raft {
         }
         let place = self.log.next_place(epoch);
         let mut first = place.first;
-        let mut all = Commands::default();
+        let mut batch = Commands::default();
         for (token, commands) in leader.proposed.drain(..) {
             let count = commands.count() as u64;
             if let Some(token) = token {
@@ -116,20 +116,20 @@ impl Raft {
                         first,
                         epoch,
                     },
-                    why,
+                    justification,
                 );
             }
             first = Index(first.0 + count);
-            all.append(commands);
+            batch.append(commands);
         }
-        self.append_own(all.place(place), effects);
+        self.append_own(batch.place(place), effects);
     }
 
     /// Sends each follower its missing entries, within its flow control window.
     #[inline]
     fn replicate(&mut self, now: Time, effects: &mut Effects<Self>) {
         let (term, commit, last) = (self.term, self.commit, self.log.last());
-        let why = Early::Authority(self.authority());
+        let justification = Early::Authority(self.authority());
         let early = self.config.parallel_write;
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -137,18 +137,24 @@ impl Raft {
         let snapshots = (&self.members, self.log.base());
         for progress in &mut leader.progress {
             let mut sent_append = false;
-            if let Some(entry) = progress.again.take() {
+            if let Some(entry) = progress.resend_entry.take() {
                 // By log matching, if this entry matches then so do all earlier ones
                 // [Ongaro14 §3.5].
                 match self.log.read(entry, 1) {
                     Some(run) => {
                         let message = Message::Append { term, run, commit };
-                        effects.send_early(progress.peer, message, why);
+                        effects.send_early(progress.peer, message, justification);
                     }
                     // The entry is being read back.
-                    None if entry > self.log.base() => progress.again = Some(entry),
+                    None if entry > self.log.base() => progress.resend_entry = Some(entry),
                     None => {
-                        crate::snapshot::send_snapshot(snapshots, progress, term, why, effects);
+                        crate::snapshot::send_snapshot(
+                            snapshots,
+                            progress,
+                            term,
+                            justification,
+                            effects,
+                        );
                     }
                 }
             }
@@ -159,7 +165,13 @@ impl Raft {
                 }
                 let append_max = self.config.append_bytes_max.min(bytes_max);
                 if progress.next <= self.log.base() {
-                    crate::snapshot::send_snapshot(snapshots, progress, term, why, effects);
+                    crate::snapshot::send_snapshot(
+                        snapshots,
+                        progress,
+                        term,
+                        justification,
+                        effects,
+                    );
                     break;
                 }
                 let Some(run) = self.log.read(progress.next, append_max) else {
@@ -170,7 +182,7 @@ impl Raft {
                 progress.sent(run.last(), run.payload_bytes());
                 let message = Message::Append { term, run, commit };
                 if early {
-                    effects.send_early(progress.peer, message, why);
+                    effects.send_early(progress.peer, message, justification);
                 } else {
                     effects.send(progress.peer, message);
                 }
@@ -204,7 +216,7 @@ impl Raft {
             if matched < progress.matched && progress.is_idle(last) {
                 // The follower has restarted and forgotten how far its log matches. Resend an entry
                 // to show it.
-                progress.again = Some(progress.matched);
+                progress.resend_entry = Some(progress.matched);
             }
             leader.match_advanced |= progress.accepted(matched);
         }
@@ -212,7 +224,13 @@ impl Raft {
 
     /// Backtracks using the follower's hint, which takes at most one round trip per term in the
     /// follower's log [Ongaro14 §3.5, the optimisation at its end].
-    pub(crate) fn on_conflict(&mut self, from: NodeId, asked: Index, hint: Index, hint_term: u64) {
+    pub(crate) fn on_conflict(
+        &mut self,
+        from: NodeId,
+        rejected_index: Index,
+        hint: Index,
+        hint_term: u64,
+    ) {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -222,7 +240,7 @@ impl Raft {
         // Terms never decrease along a log, so the follower has no term above `hint_term` up to its
         // hint. Skip the local entries with such a term: none of them can match.
         let (hint, _) = self.log.latest_at_most(hint, Epoch::of_term(hint_term));
-        progress.on_rejected(asked, hint, self.members.voters().contains(from));
+        progress.on_rejected(rejected_index, hint, self.members.voters().contains(from));
     }
 
     pub(crate) fn on_heartbeat_due(&mut self, now: Time, effects: &mut Effects<Self>) {
@@ -230,11 +248,11 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if leader.rest.is_resting() {
+        if leader.quiescence.is_resting() {
             return;
         }
         let committed = core::mem::take(&mut leader.committed_bytes);
-        find_needed(
+        mark_needed_voters(
             &mut leader.progress,
             self.config.node,
             self.commit,
@@ -287,16 +305,16 @@ impl Raft {
         offers_quiescence: bool,
         effects: &mut Effects<Self>,
     ) {
-        let (term, commit, alone) = (self.term, self.commit, self.skips_consent());
-        let why = Early::Authority(self.authority());
+        let (term, commit, skips_consent) = (self.term, self.commit, self.skips_consent());
+        let justification = Early::Authority(self.authority());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         let round = leader
             .reads
             .begin_round(now, self.config.lease_percent.is_some());
-        leader.rest.heartbeat(round, offers_quiescence);
-        let round = if offers_quiescence && !alone {
+        leader.quiescence.heartbeat(round, offers_quiescence);
+        let round = if offers_quiescence && !skips_consent {
             rest::offer(round)
         } else {
             round
@@ -310,7 +328,7 @@ impl Raft {
                     commit,
                     round,
                 },
-                why,
+                justification,
             );
         }
     }
@@ -332,9 +350,9 @@ impl Raft {
     /// Handles a message that only the term's leader sends, by following its sender. Returns false
     /// if the message must be ignored.
     #[inline]
-    pub(crate) fn hear_leader(&mut self, from: NodeId, effects: &mut Effects<Self>) -> bool {
+    pub(crate) fn accept_leader(&mut self, from: NodeId, effects: &mut Effects<Self>) -> bool {
         if self.leader == Some(from) && matches!(self.role, Role::Follower) {
-            (self.heard, self.reports) = (true, 0);
+            (self.heard_from_leader, self.snapshot_reports) = (true, 0);
             return true;
         }
         self.follow(from, effects)
@@ -354,7 +372,7 @@ impl Raft {
         self.leader = Some(from);
         self.verified = Index::ZERO;
         self.leader_commit = Index::ZERO;
-        (self.heard, self.reports) = (true, 0);
+        (self.heard_from_leader, self.snapshot_reports) = (true, 0);
         self.report_leader(effects);
         true
     }
@@ -367,7 +385,7 @@ impl Raft {
         commit: Index,
         effects: &mut Effects<Self>,
     ) {
-        if !self.hear_leader(from, effects) {
+        if !self.accept_leader(from, effects) {
             return;
         }
         let before = run.first().previous();
@@ -377,7 +395,7 @@ impl Raft {
                 Some(rest) => return self.on_append(from, rest, commit, effects),
                 None => {
                     self.verified = self.verified.max(self.log.base());
-                    self.ack = true;
+                    self.must_acknowledge = true;
                     return;
                 }
             }
@@ -403,7 +421,7 @@ impl Raft {
         // a deposed leader, so they are neither acknowledged nor committed.
         self.verified = self.verified.max(run.last());
         self.leader_commit = self.leader_commit.max(commit);
-        self.ack = true;
+        self.must_acknowledge = true;
         if before == self.log.last() {
             let lsn = effects.persist(Record::Append { run: run.clone() });
             self.marks.appended(lsn, run.first(), run.payload_bytes());
@@ -420,12 +438,12 @@ impl Raft {
     /// append therefore truncates nothing [Ongaro14 §3.5].
     #[cold]
     fn reconcile(&mut self, run: Run, effects: &mut Effects<Self>) {
-        let differs = (run.first().0..=run.last().0)
+        let first_conflict = (run.first().0..=run.last().0)
             .map(Index)
             .find(|index| self.log.epoch(*index) != Some(run.epoch()));
-        let cut = differs.and_then(|first| run.cut(first..run.last().next()));
-        let cuts = planted!(self.config, ShorterAppendTruncates);
-        let Some(rest) = cut.or_else(|| cuts.then_some(run)) else {
+        let suffix = first_conflict.and_then(|first| run.cut(first..run.last().next()));
+        let always_truncates = planted!(self.config, ShorterAppendTruncates);
+        let Some(rest) = suffix.or_else(|| always_truncates.then_some(run)) else {
             return;
         };
         assert!(
@@ -449,7 +467,7 @@ impl Raft {
 
     #[inline]
     pub(crate) fn on_commit(&mut self, from: NodeId, commit: Index, effects: &mut Effects<Self>) {
-        if self.hear_leader(from, effects) {
+        if self.accept_leader(from, effects) {
             self.leader_commit = self.leader_commit.max(commit);
         }
     }
@@ -461,7 +479,7 @@ impl Raft {
         round: u64,
         effects: &mut Effects<Self>,
     ) {
-        if !self.hear_leader(from, effects) {
+        if !self.accept_leader(from, effects) {
             return;
         }
         let (offers_quiescence, round) = (rest::is_offer(round), rest::number(round));
@@ -496,7 +514,7 @@ impl Raft {
 
     #[inline]
     pub(crate) fn flush_follower(&mut self, effects: &mut Effects<Self>) {
-        if core::mem::take(&mut self.heard) {
+        if core::mem::take(&mut self.heard_from_leader) {
             if core::mem::replace(&mut self.sticky, true) {
                 // The election timer is armed only when stickiness ends, so only the quiet timer
                 // needs a reset.
@@ -505,7 +523,7 @@ impl Raft {
                 self.await_leader(effects);
             }
         }
-        if core::mem::take(&mut self.ack)
+        if core::mem::take(&mut self.must_acknowledge)
             && let Some(leader) = self.leader
         {
             let message = Message::Appended {
@@ -578,7 +596,7 @@ mod tests {
         let mut progress = [2, 3].map(|peer| Progress::new(NodeId(peer), Index::ZERO));
         progress[0].accepted(Index(1));
         progress[1].accepted(commit);
-        find_needed(&mut progress, NodeId(1), commit, &voters);
+        mark_needed_voters(&mut progress, NodeId(1), commit, &voters);
         assert!(progress[0].pace(commit) < usize::MAX);
         for _ in 0..2 {
             progress.iter_mut().for_each(|progress| {
@@ -586,7 +604,7 @@ mod tests {
             });
             progress[0].accepted(Index(1));
         }
-        find_needed(&mut progress, NodeId(1), commit, &voters);
+        mark_needed_voters(&mut progress, NodeId(1), commit, &voters);
         assert_eq!(progress[0].pace(commit), usize::MAX);
     }
 }

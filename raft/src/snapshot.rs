@@ -27,12 +27,13 @@ pub(crate) fn send_snapshot(
     (members, base): (&Configurations, Index),
     progress: &mut Progress,
     term: u64,
-    why: Early,
+    justification: Early,
     effects: &mut Effects<Raft>,
 ) {
-    let again = progress.offered();
-    let again = again.filter(|offered| offered.index >= base && !offered.id.is_checkpoint());
-    let Some(manifest) = again.or(members.snapshot()).cloned().map(Box::new) else {
+    let previous_offer = progress.offered();
+    let previous_offer =
+        previous_offer.filter(|offered| offered.index >= base && !offered.id.is_checkpoint());
+    let Some(manifest) = previous_offer.or(members.snapshot()).cloned().map(Box::new) else {
         return;
     };
     progress.needs_snapshot(manifest.clone());
@@ -42,7 +43,7 @@ pub(crate) fn send_snapshot(
             term,
             manifest: manifest.clone(),
         };
-        effects.send_early(progress.peer, message, why);
+        effects.send_early(progress.peer, message, justification);
     }
     effects.emit(Event::SendSnapshot {
         to: progress.peer,
@@ -94,14 +95,14 @@ impl Raft {
     /// Offers the new full snapshot to the followers for which there was only a checkpoint. Waiting
     /// for their next probe would let another checkpoint replace it first.
     fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
-        let why = Early::Authority(self.authority());
+        let justification = Early::Authority(self.authority());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for progress in &mut leader.progress {
             if progress.offered().is_some_and(|m| m.id.is_checkpoint()) {
                 let snapshots = (&self.members, self.log.base());
-                send_snapshot(snapshots, progress, self.term, why, effects);
+                send_snapshot(snapshots, progress, self.term, justification, effects);
             }
         }
     }
@@ -112,15 +113,15 @@ impl Raft {
         let mut through = covered;
         if let Role::Leader(leader) = &self.role {
             // Include silent followers, which may be restarting.
-            let behind = leader.progress.iter().map(|p| p.matched).min();
-            let mut kept = 0;
+            let slowest = leader.progress.iter().map(|p| p.matched).min();
+            let mut kept_bytes = 0;
             for run in self
                 .log
                 .runs_reversed()
                 .skip_while(|run| run.first() > covered)
             {
-                kept += run.payload_bytes();
-                if kept > self.config.keep_bytes || behind.is_none_or(|b| b >= run.last()) {
+                kept_bytes += run.payload_bytes();
+                if kept_bytes > self.config.keep_bytes || slowest.is_none_or(|b| b >= run.last()) {
                     break;
                 }
                 through = run.first().previous();
@@ -142,8 +143,9 @@ impl Raft {
         // the rest is of no use to its receiver.
         let is_kept = |(last, size): &(Index, u64)| {
             let size = usize::try_from(*size).unwrap_or(usize::MAX);
-            let most = self.config.keep_bytes.saturating_mul(4);
-            *last >= self.log.base() && self.log.bytes() <= most.max(size).max(RETAINED_BYTES_MIN)
+            let bytes_max = self.config.keep_bytes.saturating_mul(4);
+            *last >= self.log.base()
+                && self.log.bytes() <= bytes_max.max(size).max(RETAINED_BYTES_MIN)
         };
         needed
             .filter(is_kept)
@@ -170,10 +172,10 @@ impl Raft {
         manifest: &Manifest,
         effects: &mut Effects<Self>,
     ) {
-        if self.hear_leader(from, effects) && manifest.index <= self.commit {
+        if self.accept_leader(from, effects) && manifest.index <= self.commit {
             // A duplicate, or the log has caught up in the meantime. Acknowledge it as a success.
             self.verified = self.verified.max(manifest.index);
-            self.ack = true;
+            self.must_acknowledge = true;
         }
     }
 
@@ -193,7 +195,7 @@ impl Raft {
             // The log has caught up in the meantime. Acknowledge anyway: the leader may not know
             // that, and sends nothing else until the snapshot is acknowledged.
             self.verified = self.verified.max(manifest.index);
-            self.ack = true;
+            self.must_acknowledge = true;
             return;
         }
         let lsn = effects.persist(Record::Snapshot {
@@ -212,7 +214,7 @@ impl Raft {
         (self.commit, self.delivered_index) = (manifest.index, manifest.index);
         self.commit_recorded = manifest.index;
         self.verified = self.verified.max(manifest.index);
-        self.ack = true;
+        self.must_acknowledge = true;
         self.members.restored(manifest.clone());
         // This event and all later ones wait for the disk, so the application never applies the
         // next entry to the old state.
@@ -230,9 +232,9 @@ impl Raft {
         if self.leader == Some(peer) {
             // Bounded, because a deposed leader finishes its transfer, which would suppress
             // elections until then.
-            if self.reports < REPORTS_MAX {
-                self.reports += 1;
-                self.heard = true;
+            if self.snapshot_reports < REPORTS_MAX {
+                self.snapshot_reports += 1;
+                self.heard_from_leader = true;
             }
         } else if let Some(progress) = self.progress_of(peer) {
             progress.record_snapshot_progress(id, bytes);

@@ -17,13 +17,13 @@ pub(crate) struct LeadershipTransfer {
     pub(crate) token: Option<Token>,
     to: NodeId,
     /// The target has been asked to campaign.
-    is_asked: bool,
+    is_target_notified: bool,
 }
 
 /// The responsive voter with the highest match index.
 fn best_transfer_target<'a>(followers: &'a [Progress], voters: &Joint) -> Option<&'a Progress> {
-    let heard = followers.iter().filter(|p| p.is_heard());
-    heard
+    let responsive = followers.iter().filter(|p| p.is_heard());
+    responsive
         .filter(|p| voters.contains(p.peer))
         .max_by_key(|p| p.matched)
 }
@@ -56,7 +56,7 @@ impl Raft {
         leader.transfer = Some(LeadershipTransfer {
             token: Some(token),
             to: target,
-            is_asked: false,
+            is_target_notified: false,
         });
         let shortest = *self.config.election_timeout.start();
         effects.set_timer(Timer::Transfer, shortest..=shortest);
@@ -69,8 +69,12 @@ impl Raft {
             && let Some(target) = best_transfer_target(&leader.progress, self.voters())
         {
             let (term, last) = (self.term, target.matched);
-            let why = Early::Authority(self.authority());
-            effects.send_early(target.peer, Message::TimeoutNow { term, last }, why);
+            let justification = Early::Authority(self.authority());
+            effects.send_early(
+                target.peer,
+                Message::TimeoutNow { term, last },
+                justification,
+            );
         }
     }
 
@@ -78,7 +82,7 @@ impl Raft {
     /// then on, so leases are void for the rest of this term.
     pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
         let (term, last) = (self.term, self.log.last());
-        let why = Early::Authority(self.authority());
+        let justification = Early::Authority(self.authority());
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -89,10 +93,14 @@ impl Raft {
             .progress
             .iter()
             .any(|p| p.peer == transfer.to && p.matched == last);
-        if caught_up && !transfer.is_asked {
-            transfer.is_asked = true;
+        if caught_up && !transfer.is_target_notified {
+            transfer.is_target_notified = true;
             leader.reads.void_lease();
-            effects.send_early(transfer.to, Message::TimeoutNow { term, last }, why);
+            effects.send_early(
+                transfer.to,
+                Message::TimeoutNow { term, last },
+                justification,
+            );
         }
     }
 
@@ -117,10 +125,10 @@ impl Raft {
         last: Index,
         effects: &mut Effects<Self>,
     ) {
-        let leads = matches!(self.role, Role::Leader(_));
+        let is_leader = matches!(self.role, Role::Leader(_));
         let may_lead = self.leader.is_none_or(|leader| leader == from);
         let (index, members) = self.members.newest();
-        if !leads && may_lead && self.votes_in(*index, members) && self.log.last() >= last {
+        if !is_leader && may_lead && self.votes_in(*index, members) && self.log.last() >= last {
             self.await_leader(effects);
             self.campaign(true, effects);
         }

@@ -11,7 +11,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 const LEADER: NodeId = NodeId(1);
 
 /// Three nodes, the first of which leads; nothing is kept by disks and applications.
-fn led() -> Bare<Raft> {
+fn group_with_leader() -> Bare<Raft> {
     let options = Options {
         keep_bytes: 0,
         ..Options::default()
@@ -34,5 +34,5 @@ fn counters() -> [usize; 3] {
 }
 
 consensus_core::contract_tests! { replicated_log for Raft:
-    a_batch_of_any_size_is_one_allocation(led(), Timer::Heartbeat, counters);
+    a_batch_of_any_size_is_one_allocation(group_with_leader(), Timer::Heartbeat, counters);
 }

@@ -33,9 +33,9 @@ use tempfile::TempDir;
 
 /// Runs one cluster at a time, because nine processes would overload the machine and disturb
 /// elections.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+fn exclusive() -> MutexGuard<'static, ()> {
+    static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
+    CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -46,7 +46,7 @@ fn next(watch: &mut Listening) -> String {
 
 #[test]
 fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
-    let _alone = alone();
+    let _alone = exclusive();
     let counter = Processes::start(example("raft", "counter"), "kill", 3);
     assert_eq!(counter.ask(&["add", "5"]), Ok("5".into()));
     let refused = counter.ask(&["remove", "5"]).unwrap_err();
@@ -65,7 +65,7 @@ fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
 
 #[test]
 fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
-    let _alone = alone();
+    let _alone = exclusive();
     let store = Processes::start(example("raft", "config_store"), "kill", 3);
     let first = store.ask(&["put", "/service/db", "10.0.0.5"]).unwrap();
     let mut watch = store.listen(&["watch", "/service/"]);
@@ -95,21 +95,21 @@ fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
     );
     store.ask(&["delete", "/service/db"]).unwrap();
     assert_eq!(next(&mut watch), "delete /service/db");
-    let gone = store.ask(&["get", "/service/db"]).unwrap_err();
-    assert!(gone.contains("not found"), "{gone}");
+    let missing_error = store.ask(&["get", "/service/db"]).unwrap_err();
+    assert!(missing_error.contains("not found"), "{missing_error}");
 
-    let both = "txn if /service/db 0 put /service/db new put /service/web new";
-    let both: Vec<_> = both.split(' ').collect();
-    store.ask(&both).unwrap();
+    let transaction = "txn if /service/db 0 put /service/db new put /service/web new";
+    let transaction: Vec<_> = transaction.split(' ').collect();
+    store.ask(&transaction).unwrap();
     assert_eq!(next(&mut watch), "put /service/db new");
     assert_eq!(next(&mut watch), "put /service/web new");
-    let late = store.ask(&both).unwrap_err();
-    assert!(late.contains("`/service/db` is at revision"), "{late}");
+    let error = store.ask(&transaction).unwrap_err();
+    assert!(error.contains("`/service/db` is at revision"), "{error}");
 }
 
 #[test]
 fn a_lease_expires_by_the_log_and_deletes_its_keys() {
-    let _alone = alone();
+    let _alone = exclusive();
     let store = Processes::start(example("raft", "config_store"), "leases", 3);
     // Long enough for two programs to start.
     let lease = store.ask(&["grant", "5"]).unwrap();
@@ -120,17 +120,17 @@ fn a_lease_expires_by_the_log_and_deletes_its_keys() {
     store.kill(NODES[0]);
     store.run(NODES[0]);
     assert_eq!(next(&mut watch), "delete /lock");
-    let late = store.ask(&["keep", &lease]).unwrap_err();
-    assert!(late.contains("not found"), "{late}");
-    let never = store.ask(&["put", "/lock", "mine", &lease]).unwrap_err();
-    assert!(never.contains("not found"), "{never}");
+    let error = store.ask(&["keep", &lease]).unwrap_err();
+    assert!(error.contains("not found"), "{error}");
+    let lease_error = store.ask(&["put", "/lock", "mine", &lease]).unwrap_err();
+    assert!(lease_error.contains("not found"), "{lease_error}");
 }
 
 /// The lease's expiry overflows the clock. The command stays in the log, so every start applies it
 /// again.
 #[test]
 fn the_longest_lease_crashes_no_node_even_after_a_restart() {
-    let _alone = alone();
+    let _alone = exclusive();
     let store = Processes::start(example("raft", "config_store"), "longest", 3);
     let longest = (u64::MAX / 1000).to_string();
     let lease = store.ask(&["grant", &longest]).unwrap();
@@ -146,10 +146,10 @@ fn the_longest_lease_crashes_no_node_even_after_a_restart() {
 }
 
 fn wait_until_empty(queue: &Processes) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     while queue.ask(&["list", "9"]) != Ok(String::new()) {
         assert!(
-            began.elapsed() < Duration::from_secs(60),
+            started_at.elapsed() < Duration::from_secs(60),
             "it is never done"
         );
     }
@@ -158,7 +158,7 @@ fn wait_until_empty(queue: &Processes) {
 /// The first job kills the node that runs it, which then cannot report it.
 #[test]
 fn a_job_whose_end_was_not_reported_runs_again_at_the_next_leader_under_its_number() {
-    let _alone = alone();
+    let _alone = exclusive();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
     let temp = TempDir::new().unwrap();
     let log = temp.path().join("log");
@@ -197,7 +197,7 @@ fn lone_queue(temp: &TempDir) -> (Processes, PathBuf) {
 
 #[test]
 fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing() {
-    let _alone = alone();
+    let _alone = exclusive();
     let temp = TempDir::new().unwrap();
     let (queue, log) = lone_queue(&temp);
     let done = log.display();
@@ -212,7 +212,7 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
 
 #[test]
 fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
-    let _alone = alone();
+    let _alone = exclusive();
     let temp = TempDir::new().unwrap();
     let (queue, log) = lone_queue(&temp);
     let last = format!("echo $JOB >> {}", log.display());
@@ -228,7 +228,7 @@ fn no_job_holds_up_the_others_by_reading_its_input_or_once_it_is_dropped() {
 /// numbers.
 #[test]
 fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave() {
-    let _alone = alone();
+    let _alone = exclusive();
     let temp = TempDir::new().unwrap();
     let (queue, log) = lone_queue(&temp);
     queue.ask(&["add", "true"]).unwrap();
@@ -241,8 +241,8 @@ fn jobs_that_are_added_after_a_raise_have_numbers_that_no_earlier_cluster_gave()
 }
 
 /// Sends a request that ends too early, and waits until the server has closed the connection.
-fn break_off(at: SocketAddr, text: &str) {
-    let mut stream = TcpStream::connect(at).unwrap();
+fn break_off(address: SocketAddr, text: &str) {
+    let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     // A response, no response and a reset are all fine.
@@ -251,8 +251,8 @@ fn break_off(at: SocketAddr, text: &str) {
 
 /// Sends one request on a new connection. Returns the status and body, or `None` if no server is
 /// listening.
-fn request(at: SocketAddr, method: &str, body: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(at).ok()?;
+fn request(address: SocketAddr, method: &str, body: &str) -> Option<(u16, String)> {
+    let mut stream = TcpStream::connect(address).ok()?;
     let length = body.len();
     let head = format!("{method} /greeting HTTP/1.1\r\nhost: store\r\nconnection: close");
     write!(stream, "{head}\r\ncontent-length: {length}\r\n\r\n{body}").ok()?;
@@ -264,8 +264,8 @@ fn request(at: SocketAddr, method: &str, body: &str) -> Option<(u16, String)> {
 }
 
 /// The whole response to a request for `target`.
-fn get(at: SocketAddr, target: &str) -> String {
-    let mut stream = TcpStream::connect(at).unwrap();
+fn get(address: SocketAddr, target: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
     let head = format!("GET {target} HTTP/1.1\r\nhost: store\r\nconnection: close");
     write!(stream, "{head}\r\n\r\n").unwrap();
     let mut response = String::new();
@@ -273,85 +273,90 @@ fn get(at: SocketAddr, target: &str) -> String {
     response
 }
 
-fn until_response(at: SocketAddr, method: &str, body: &str) -> (u16, String) {
-    let attempt = || request(at, method, body).ok_or("no server listens");
+fn until_response(address: SocketAddr, method: &str, body: &str) -> (u16, String) {
+    let attempt = || request(address, method, body).ok_or("no server listens");
     block_retrying(Duration::from_secs(60), attempt)
 }
 
 #[test]
 fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
-    let _alone = alone();
+    let _alone = exclusive();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 3);
-    let at: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
-    let run = |place: usize| {
-        let node = NODES[place].to_string();
-        let command = store.command(&["run", &node, &at[place].to_string()]);
-        store.run_as(NODES[place], command);
+    let addresses: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
+    let run = |node_index: usize| {
+        let node = NODES[node_index].to_string();
+        let command = store.command(&["run", &node, &addresses[node_index].to_string()]);
+        store.run_as(NODES[node_index], command);
     };
     (0..3).for_each(run);
-    assert_eq!(until_response(at[0], "GET", "").0, 404);
+    assert_eq!(until_response(addresses[0], "GET", "").0, 404);
     for killed in 0..3 {
-        let (other, value) = (at[(killed + 1) % 3], format!("hello {killed}"));
+        let (other, value) = (addresses[(killed + 1) % 3], format!("hello {killed}"));
         assert_eq!(until_response(other, "PUT", &value).0, 204);
         store.kill(NODES[killed]);
         assert_eq!(until_response(other, "GET", ""), (200, value.clone()));
         run(killed);
-        assert_eq!(until_response(at[killed], "GET", ""), (200, value));
+        assert_eq!(until_response(addresses[killed], "GET", ""), (200, value));
     }
-    assert_eq!(until_response(at[1], "DELETE", "").0, 204);
-    assert_eq!(until_response(at[2], "GET", "").0, 404);
-    assert_eq!(until_response(at[2], "POST", "").0, 405);
+    assert_eq!(until_response(addresses[1], "DELETE", "").0, 204);
+    assert_eq!(until_response(addresses[2], "GET", "").0, 404);
+    assert_eq!(until_response(addresses[2], "POST", "").0, 405);
 
     // A truncated or invalid request changes nothing, and stops no node.
-    assert_eq!(until_response(at[0], "PUT", "whole").0, 204);
+    assert_eq!(until_response(addresses[0], "PUT", "whole").0, 204);
     let half = "x".repeat(2_000);
     break_off(
-        at[0],
+        addresses[0],
         &format!("PUT /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 5000\r\n\r\n{half}"),
     );
-    let long = "x".repeat(1_000_001);
-    assert_eq!(until_response(at[0], "PUT", &long).0, 400);
+    let oversized = "x".repeat(1_000_001);
+    assert_eq!(until_response(addresses[0], "PUT", &oversized).0, 400);
     let endless =
         "GET /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 1000000000000000000\r\n\r\n";
-    break_off(at[0], endless);
-    assert_eq!(until_response(at[0], "GET", ""), (200, "whole".into()));
+    break_off(addresses[0], endless);
+    assert_eq!(
+        until_response(addresses[0], "GET", ""),
+        (200, "whole".into())
+    );
 
     // A client that knows the present version gets the next one.
-    let known = get(at[1], "/greeting?after=0");
-    let (_, version) = known.split_once("\r\nversion: ").unwrap();
+    let changes = get(addresses[1], "/greeting?after=0");
+    let (_, version) = changes.split_once("\r\nversion: ").unwrap();
     let target = format!("/greeting?after={}", version.lines().next().unwrap());
-    let waiting = std::thread::spawn(move || get(at[1], &target));
-    assert_eq!(until_response(at[2], "PUT", "next").0, 204);
+    let waiting = std::thread::spawn(move || get(addresses[1], &target));
+    assert_eq!(until_response(addresses[2], "PUT", "next").0, 204);
     let next = waiting.join().unwrap();
     assert!(next.ends_with("\r\n\r\nnext"), "{next}");
-    let refused = get(at[1], "/greeting?after=tomorrow");
+    let refused = get(addresses[1], "/greeting?after=tomorrow");
     assert!(refused.starts_with("HTTP/1.1 400 "), "{refused}");
-    (0..3).for_each(|place| assert!(!store.has_ended(NODES[place])));
+    (0..3).for_each(|node_index| assert!(!store.has_ended(NODES[node_index])));
 }
 
 /// A service manager stops every node this way at each upgrade.
 #[test]
 fn a_store_that_is_told_to_stop_completes_open_requests_first() {
-    let _alone = alone();
+    let _alone = exclusive();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "http_store"), dir, 1);
-    let at = free_addresses(1)[0];
-    let node = store.listen(&["run", "1", &at.to_string()]);
-    assert_eq!(until_response(at, "GET", "").0, 404);
+    let address = free_addresses(1)[0];
+    let node = store.listen(&["run", "1", &address.to_string()]);
+    assert_eq!(until_response(address, "GET", "").0, 404);
 
-    let mut open = TcpStream::connect(at).unwrap();
+    let mut open = TcpStream::connect(address).unwrap();
     let head = "PUT /greeting HTTP/1.1\r\nhost: store\r\nexpect: 100-continue";
     write!(open, "{head}\r\ncontent-length: 5\r\n\r\n").unwrap();
-    let mut goes_on = [0; 25];
-    open.read_exact(&mut goes_on).unwrap();
-    assert_eq!(&goes_on, b"HTTP/1.1 100 Continue\r\n\r\n");
+    let mut continue_line = [0; 25];
+    open.read_exact(&mut continue_line).unwrap();
+    assert_eq!(&continue_line, b"HTTP/1.1 100 Continue\r\n\r\n");
     let mut kill = Command::new("kill");
     kill.args(["-TERM", &node.process().to_string()]);
     assert!(kill.status().unwrap().success());
-    block_until("the port is closed", || TcpStream::connect(at).is_err());
+    block_until("the port is closed", || {
+        TcpStream::connect(address).is_err()
+    });
     open.write_all(b"hello").unwrap();
     let mut response = String::new();
     open.read_to_string(&mut response).unwrap();
@@ -369,29 +374,29 @@ fn ask_until(store: &Processes, words: &[&str], accept: impl Fn(&str) -> bool) -
 
 #[test]
 fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
-    let _alone = alone();
+    let _alone = exclusive();
     let temp = TempDir::new().unwrap();
     let dir = temp.path().join("cluster");
     let store = Processes::new(example("raft", "over_tcp"), dir.clone(), 3);
     store.ask(&["init"]).unwrap();
     assert!(store.ask(&["init"]).is_err(), "a cluster is created once");
-    let ask = |words: &[&str]| ask_until(&store, words, |_| true);
+    let run_client = |words: &[&str]| ask_until(&store, words, |_| true);
     let status = |node: &str, name: &str| -> u64 {
-        let status = ask(&["status", node]);
+        let status = run_client(&["status", node]);
         let value = status.lines().find_map(|line| line.strip_prefix(name));
         value.unwrap().trim().parse().unwrap()
     };
     NODES.iter().for_each(|node| store.run(*node));
-    ask(&["put", "early", "1"]);
+    run_client(&["put", "early", "1"]);
     ask_until(&store, &["peek", "3", "early"], |value| value == "1");
 
     // Write until both other nodes have compacted an entry that node 3 lacks. The value makes the
     // snapshot longer than one frame.
     store.kill(NODES[2]);
-    let missed: u64 = ask(&["put", "missed", "2"]).parse().unwrap();
+    let missed: u64 = run_client(&["put", "missed", "2"]).parse().unwrap();
     let large = "x".repeat(100_000);
     for round in 0.. {
-        ask(&["put", "large", &large]);
+        run_client(&["put", "large", &large]);
         if ["1", "2"]
             .iter()
             .all(|node| status(node, "compacted") >= missed)
@@ -411,14 +416,14 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
 
     // A write now needs node 3.
     store.run(NODES[1]);
-    ask(&["put", "late", "3"]);
+    run_client(&["put", "late", "3"]);
     for (key, value) in [
         ("early", "1"),
         ("missed", "2"),
         ("late", "3"),
         ("large", &large),
     ] {
-        assert_eq!(ask(&["get", key]), value);
+        assert_eq!(run_client(&["get", key]), value);
     }
 
     // A node that has lost its disk must not vote again.

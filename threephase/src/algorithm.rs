@@ -113,8 +113,9 @@ impl Algorithm for ThreePhase {
     /// bound. A fifth of the bound is reserved for the disk.
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
-        let waits = |options: &Options| (options.votes, options.bound);
-        let are_free = options.mode == Mode::Quorum && waits(options) == waits(&defaults);
+        let timeouts_of = |options: &Options| (options.votes, options.bound);
+        let are_free =
+            options.mode == Mode::Quorum && timeouts_of(options) == timeouts_of(&defaults);
         let by_bound = options.bound.saturating_mul(8) / 5;
         let by_votes = options.votes.saturating_mul(4) / 5;
         let limit = match by_bound <= by_votes {

@@ -106,8 +106,8 @@ impl Config {
     /// Fails if `node` or the coordinator is not a member, or an option is out of range. Nothing
     /// has been started; the operator must correct the configuration.
     pub fn new(node: NodeId, members: Members, options: Options) -> Result<Self, ConfigError> {
-        let named = [Some(node), options.coordinator];
-        if let Some(unknown) = named
+        let required_members = [Some(node), options.coordinator];
+        if let Some(unknown) = required_members
             .into_iter()
             .flatten()
             .find(|node| !members.contains(*node))
@@ -121,7 +121,7 @@ impl Config {
             ("parts_max", options.parts_max > 0),
             ("reclaim_step", options.reclaim_step > 0),
         ];
-        if let Some((field, _)) = positive.iter().find(|(_, holds)| !holds) {
+        if let Some((field, _)) = positive.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
         Ok(Self {
@@ -152,8 +152,8 @@ impl Config {
     /// Whether this node may coordinate transactions.
     #[must_use]
     pub fn coordinates(&self) -> bool {
-        let only = self.options.coordinator;
-        only.is_none_or(|node| node == self.node)
+        let sole_coordinator = self.options.coordinator;
+        sole_coordinator.is_none_or(|node| node == self.node)
     }
 
     pub(crate) const fn is_classic(&self) -> bool {

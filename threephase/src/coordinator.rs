@@ -4,7 +4,7 @@
 use crate::{
     Config, Message, Record, ThreePhase, Timer,
     config::{backoff, first},
-    garbage::At,
+    garbage::OldestRecord,
 };
 use alloc::{vec, vec::Vec};
 use bytes::Bytes;
@@ -25,14 +25,14 @@ pub(crate) struct Coordinator {
     /// The newest transaction of this incarnation.
     newest: Transaction,
     /// Transactions that the coordinator has not forgotten yet.
-    pub(crate) live: SequenceMap<Transaction, Live>,
+    pub(crate) live: SequenceMap<Transaction, LiveTransaction>,
     /// Outcomes of finished transactions, retained only for client inquiries.
     remembered: SequenceMap<Transaction, (Outcome, AbortReason)>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Live {
+pub(crate) struct LiveTransaction {
     pub(crate) participants: Vec<NodeId>,
     pub(crate) phase: Phase,
     /// Clients that wait for the outcome.
@@ -40,7 +40,7 @@ pub(crate) struct Live {
     /// Number of timeouts in this phase, for backoff.
     rounds: u32,
     /// The record that must be kept in the log.
-    pub(crate) at: At,
+    pub(crate) record: OldestRecord,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -69,9 +69,9 @@ pub(crate) const fn reason_of_participants(outcome: Outcome) -> AbortReason {
     }
 }
 
-impl Live {
+impl LiveTransaction {
     /// A commit recovered from the log, with the participants that may not have received it.
-    pub(crate) fn resumed(participants: Vec<NodeId>, at: At) -> Self {
+    pub(crate) fn resumed(participants: Vec<NodeId>, record: OldestRecord) -> Self {
         Self {
             phase: Phase::Decided {
                 outcome: Outcome::Commit,
@@ -82,7 +82,7 @@ impl Live {
             participants,
             tokens: Vec::new(),
             rounds: 0,
-            at,
+            record,
         }
     }
 }
@@ -118,7 +118,7 @@ impl Coordinator {
     }
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
-    pub(crate) fn found_unconfirmed(&mut self, now: Time) {
+    pub(crate) fn mark_unconfirmed(&mut self, now: Time) {
         for live in self.live.values_mut() {
             if let Phase::Decided { since, .. } = &mut live.phase {
                 **since = now;
@@ -167,14 +167,14 @@ impl ThreePhase {
                 effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
             }
         }
-        let live = Live {
+        let live = LiveTransaction {
             participants,
             phase: Phase::Greeting {
                 work: work.into_iter().collect(),
             },
             tokens: vec![token],
             rounds: 0,
-            at: At::NONE,
+            record: OldestRecord::NONE,
         };
         self.coordinator.live.insert(transaction, live);
         // The transaction ID is unique without a record: it contains the boot number, which was
@@ -185,18 +185,21 @@ impl ThreePhase {
         );
         let votes = self.config.options().votes;
         effects.set_timer(Timer::Coordinator(transaction), votes..=votes);
-        self.ask(transaction, effects);
+        self.send_can_commit(transaction, effects);
     }
 
     /// Why a new transaction must be rejected, or `None` if it may begin.
     fn rejection_reason(&self, work: &[(NodeId, Bytes)]) -> Option<Reason> {
-        let named: NodeSet = work.iter().map(|(node, _)| *node).collect();
-        let known = |node| self.config.members().contains(node);
+        let distinct: NodeSet = work.iter().map(|(node, _)| *node).collect();
+        let is_member = |node| self.config.members().contains(node);
         if !self.config.coordinates() {
             Some(Reason::NotCoordinator {
                 hint: self.config.options().coordinator,
             })
-        } else if named.is_empty() || named.len() < work.len() || !named.iter().all(known) {
+        } else if distinct.is_empty()
+            || distinct.len() < work.len()
+            || !distinct.iter().all(is_member)
+        {
             Some(Reason::BadParticipants)
         } else if self.coordinator.live.len() >= self.config.options().running_max {
             Some(Reason::Busy)
@@ -213,12 +216,12 @@ impl ThreePhase {
             .map(|(transaction, _)| *transaction)
             .collect();
         for transaction in greeting {
-            self.ask(transaction, effects);
+            self.send_can_commit(transaction, effects);
         }
     }
 
     /// Sends `CanCommit` once all participants are reachable and their incarnations are known.
-    fn ask(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    fn send_can_commit(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let oldest_live = self.coordinator.oldest_live();
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
             return;
@@ -316,11 +319,11 @@ impl ThreePhase {
         }
         // A quorum of acknowledgements is valid even if another node has been elected since. In
         // classic mode, acknowledgements count only until an election starts.
-        let enough = match self.config.is_classic() {
+        let can_commit = match self.config.is_classic() {
             true => !*deposed && ready.len() == count,
             false => ready.len() >= majority(count),
         };
-        if enough {
+        if can_commit {
             self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
         }
     }
@@ -353,18 +356,22 @@ impl ThreePhase {
             return;
         };
         // If no participant has been asked to vote, none needs the outcome.
-        let asked = !matches!(live.phase, Phase::Greeting { .. });
-        let told = live.participants.iter().copied().filter(|_| asked);
+        let has_sent_prepare = !matches!(live.phase, Phase::Greeting { .. });
+        let recipients = live
+            .participants
+            .iter()
+            .copied()
+            .filter(|_| has_sent_prepare);
         live.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
-            unacknowledged: told.collect(),
+            unacknowledged: recipients.collect(),
             since: self.now,
         };
         live.rounds = 0;
         if outcome == Outcome::Commit {
             let participants = live.participants.clone();
-            live.at = At::new(effects.persist(Record::Committed {
+            live.record = OldestRecord::new(effects.persist(Record::Committed {
                 transaction,
                 participants,
             }));
@@ -378,8 +385,8 @@ impl ThreePhase {
                 reason,
             });
         }
-        self.counters.ended(outcome);
-        if asked {
+        self.counters.count_outcome(outcome);
+        if has_sent_prepare {
             self.send_phase_message(transaction, effects);
         } else {
             self.end(transaction, effects);
@@ -512,7 +519,7 @@ impl ThreePhase {
     /// that are counted, and the decision comes later in the same log.
     fn own_vote(&self, transaction: Transaction) -> Option<Lsn> {
         let part = self.participant.parts.get(&transaction);
-        part.map_or(Some(Lsn::ZERO), |part| part.at.lsn())
+        part.map_or(Some(Lsn::ZERO), |part| part.record.lsn())
     }
 
     pub(crate) fn on_give_up(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
@@ -537,7 +544,7 @@ impl ThreePhase {
             };
             return effects.emit(Event::Rejected { token, reason });
         }
-        let ended = |outcome, reason| Event::Ended {
+        let ended_event = |outcome, reason| Event::Ended {
             token,
             transaction,
             outcome,
@@ -547,7 +554,7 @@ impl ThreePhase {
             match &live.phase {
                 Phase::Decided {
                     outcome, reason, ..
-                } => effects.emit(ended(*outcome, reason.clone())),
+                } => effects.emit(ended_event(*outcome, reason.clone())),
                 _ if live.tokens.len() > INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });
@@ -555,12 +562,14 @@ impl ThreePhase {
                 _ => live.tokens.push(token),
             }
         } else if let Some((outcome, reason)) = self.coordinator.remembered.get(&transaction) {
-            effects.emit(ended(*outcome, reason.clone()));
+            effects.emit(ended_event(*outcome, reason.clone()));
         } else if let Some(part) = self.participant.parts.get_mut(&transaction) {
             // This node has restarted since, so the participants finish the transaction. This node
             // is one of them.
             match part.outcome() {
-                Some(outcome) => effects.emit(ended(outcome, reason_of_participants(outcome))),
+                Some(outcome) => {
+                    effects.emit(ended_event(outcome, reason_of_participants(outcome)))
+                }
                 None if part.inquiries.len() >= INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });

@@ -78,7 +78,11 @@ impl ThreePhase {
             return;
         };
         let epoch = Epoch {
-            round: part.elected.round.max(part.heard).saturating_add(1),
+            round: part
+                .elected
+                .round
+                .max(part.highest_refused_round)
+                .saturating_add(1),
             node: me,
         };
         part.elected = epoch;
@@ -90,10 +94,10 @@ impl ThreePhase {
         let participants = part.participants.clone();
         effects.persist(Record::Elected { transaction, epoch });
         self.counters.elections += 1;
-        let mut asked: BTreeSet<_> = participants.iter().map(|(node, _)| *node).collect();
-        asked.insert(transaction.coordinator);
-        asked.remove(&me);
-        for node in asked {
+        let mut recipients: BTreeSet<_> = participants.iter().map(|(node, _)| *node).collect();
+        recipients.insert(transaction.coordinator);
+        recipients.remove(&me);
+        for node in recipients {
             let participants = participants.clone();
             let message = Message::Elect {
                 transaction,
@@ -130,9 +134,13 @@ impl ThreePhase {
         let Some(part) = part else {
             return;
         };
-        let known = from == transaction.coordinator
+        let is_involved = from == transaction.coordinator
             || part.participants.iter().any(|(node, _)| *node == from);
-        let Some(election) = part.election.as_mut().filter(|e| e.epoch == epoch && known) else {
+        let Some(election) = part
+            .election
+            .as_mut()
+            .filter(|e| e.epoch == epoch && is_involved)
+        else {
             return;
         };
         if election.attempt.is_some() {
@@ -165,7 +173,7 @@ impl ThreePhase {
         if part.election.as_ref().is_some_and(|e| e.epoch < elected) {
             part.election = None;
             // The next campaign must exceed that round.
-            part.heard = part.heard.max(elected.round);
+            part.highest_refused_round = part.highest_refused_round.max(elected.round);
             effects.cancel_timer(Timer::Election(transaction));
             self.wait_for_outcome(transaction, effects);
         }
@@ -179,9 +187,14 @@ impl ThreePhase {
         self.evaluate(transaction, true, effects);
     }
 
-    /// Advances the election according to the responses so far. `late` means that the election
-    /// timer has expired, so no more responses are expected.
-    fn evaluate(&mut self, transaction: Transaction, late: bool, effects: &mut Effects<Self>) {
+    /// Advances the election according to the responses so far. `has_timed_out` means that the
+    /// election timer has expired, so no more responses are expected.
+    fn evaluate(
+        &mut self,
+        transaction: Transaction,
+        has_timed_out: bool,
+        effects: &mut Effects<Self>,
+    ) {
         let Some(part) = self.participant.parts.get(&transaction) else {
             return;
         };
@@ -191,14 +204,14 @@ impl ThreePhase {
         if let Some((outcome, ready)) = &election.attempt {
             let outcome = *outcome;
             let count = part.participants.len();
-            let enough = match self.config.is_classic() {
+            let can_decide = match self.config.is_classic() {
                 // In classic mode, a site that does not respond in time has failed.
-                true => late || election.reports.keys().all(|n| ready.contains(n)),
+                true => has_timed_out || election.reports.keys().all(|n| ready.contains(n)),
                 false => ready.len() >= majority(count),
             };
-            if enough {
+            if can_decide {
                 self.decide_elected(transaction, outcome, effects);
-            } else if late {
+            } else if has_timed_out {
                 let missing = part.participants.iter().map(|(node, _)| *node);
                 let missing = missing.filter(|node| !ready.contains(node)).collect();
                 self.blocked(transaction, missing, effects);
@@ -212,17 +225,17 @@ impl ThreePhase {
                 transaction,
                 part,
                 election,
-                late,
+                has_timed_out,
                 all_equal,
             )
         } else {
-            let any = planted!(self.config, IgnoresAttempts);
+            let ignores_attempts = planted!(self.config, IgnoresAttempts);
             quorum_termination::evaluate(
                 part,
                 election,
-                late || self.config.options().eager,
-                late,
-                any,
+                has_timed_out || self.config.options().eager,
+                has_timed_out,
+                ignores_attempts,
             )
         };
         match verdict {
@@ -285,8 +298,11 @@ impl ThreePhase {
         let Some(part) = part else {
             return;
         };
-        let known = part.participants.iter().any(|(node, _)| *node == from);
-        let election = part.election.as_mut().filter(|e| e.epoch == epoch && known);
+        let is_involved = part.participants.iter().any(|(node, _)| *node == from);
+        let election = part
+            .election
+            .as_mut()
+            .filter(|e| e.epoch == epoch && is_involved);
         if let Some((_, ready)) = election.and_then(|e| e.attempt.as_mut()) {
             ready.insert(from);
             self.evaluate(transaction, false, effects);
@@ -303,11 +319,11 @@ impl ThreePhase {
         let Some(part) = self.participant.parts.get(&transaction) else {
             return;
         };
-        let mut told: BTreeSet<_> = part.others(me).into_iter().collect();
-        told.insert(transaction.coordinator);
+        let mut recipients: BTreeSet<_> = part.others(me).into_iter().collect();
+        recipients.insert(transaction.coordinator);
         self.apply_outcome(transaction, outcome, effects);
-        for node in told {
-            self.tell(node, transaction, outcome, effects);
+        for node in recipients {
+            self.send_outcome(node, transaction, outcome, effects);
         }
     }
 
@@ -321,11 +337,11 @@ impl ThreePhase {
     ) {
         let part = self.participant.parts.get_mut(&transaction);
         // A read-only resource is not blocked.
-        let waits = part.is_none_or(|part| {
+        let awaits_outcome = part.is_none_or(|part| {
             part.election = None;
             !is_read_only(&part.redo)
         });
-        if waits {
+        if awaits_outcome {
             effects.emit(Event::Blocked {
                 transaction,
                 waiting_for,
@@ -355,8 +371,9 @@ impl ThreePhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             if *boot == self.boot && !self.is_past(transaction) {
                 // Remember the abort, because `CanCommit` may still arrive.
-                let (named, state) = (participants.to_vec(), State::Aborted { done: true });
-                let part = Part::new(transaction, named, state);
+                let (participant_list, state) =
+                    (participants.to_vec(), State::Aborted { done: true });
+                let part = Part::new(transaction, participant_list, state);
                 self.participant.parts.insert(transaction, part);
                 self.wait_for_outcome(transaction, effects);
             }
@@ -367,15 +384,15 @@ impl ThreePhase {
                 return;
             }
             // There is no record of a yes vote, and there never will be one.
-            return self.tell(from, transaction, Outcome::Abort, effects);
+            return self.send_outcome(from, transaction, Outcome::Abort, effects);
         };
         if let Some(outcome) = part.outcome() {
-            return self.tell(from, transaction, outcome, effects);
+            return self.send_outcome(from, transaction, outcome, effects);
         }
         let Some(report) = part.report() else {
             // This participant has not voted yet, so it may abort unilaterally.
             self.apply_outcome(transaction, Outcome::Abort, effects);
-            return self.tell(from, transaction, Outcome::Abort, effects);
+            return self.send_outcome(from, transaction, Outcome::Abort, effects);
         };
         if epoch < part.elected {
             let elected = part.elected;
@@ -423,7 +440,7 @@ impl ThreePhase {
         let (stage, attempt) = match live.map(|live| &live.phase) {
             Some(Phase::Decided { outcome, .. }) => {
                 let outcome = *outcome;
-                return self.tell(from, transaction, outcome, effects);
+                return self.send_outcome(from, transaction, outcome, effects);
             }
             Some(Phase::PreCommitting { .. }) => {
                 (Stage::PreCommitted, crate::config::first(transaction))

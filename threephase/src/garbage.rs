@@ -11,9 +11,9 @@ use consensus_core::{
 /// The LSN of the oldest record that some state depends on. Ignored by `Eq` and `Hash`, because it
 /// does not affect protocol behavior.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct At(IgnoredInEq<Option<Lsn>>);
+pub(crate) struct OldestRecord(IgnoredInEq<Option<Lsn>>);
 
-impl At {
+impl OldestRecord {
     pub(crate) const NONE: Self = Self(IgnoredInEq(None));
 
     pub(crate) const fn new(lsn: Lsn) -> Self {
@@ -29,7 +29,7 @@ impl At {
     }
 
     fn is_before(self, before: Lsn) -> bool {
-        self.0.is_some_and(|at| at < before)
+        self.0.is_some_and(|lsn| lsn < before)
     }
 }
 
@@ -57,25 +57,27 @@ impl ThreePhase {
         oldest_live: Transaction,
         effects: Option<&mut Effects<Self>>,
     ) {
-        let known = &mut self.participant.oldest_live;
-        let known = known.entry(oldest_live.coordinator).or_insert(oldest_live);
-        *known = oldest_live.max(*known);
+        let watermarks = &mut self.participant.oldest_live;
+        let watermark = watermarks
+            .entry(oldest_live.coordinator)
+            .or_insert(oldest_live);
+        *watermark = oldest_live.max(*watermark);
         let first = Transaction {
             sequence: 0,
             ..oldest_live
         };
         let parts = self.participant.parts.range(first..oldest_live);
         let is_replay = effects.is_none();
-        let past = parts.filter(|(_, part)| match is_replay {
+        let obsolete = parts.filter(|(_, part)| match is_replay {
             true => part.outcome().is_some(),
             false => part.is_over(),
         });
-        let past: Vec<_> = past.map(|(transaction, _)| *transaction).collect();
-        for transaction in &past {
+        let obsolete: Vec<_> = obsolete.map(|(transaction, _)| *transaction).collect();
+        for transaction in &obsolete {
             self.participant.parts.remove(transaction);
         }
         if let Some(effects) = effects {
-            for transaction in past {
+            for transaction in obsolete {
                 effects.cancel_timer(Timer::Participant(transaction));
             }
         }
@@ -105,7 +107,7 @@ impl ThreePhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        if part.at.is_none() && part.is_over() && orphan {
+        if part.record.is_none() && part.is_over() && orphan {
             // This participant never voted yes, and will not be asked to vote again.
             return self.forget(transaction, effects);
         }
@@ -174,10 +176,10 @@ impl ThreePhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let over = part.is_over();
+        let is_finished = part.is_over();
         if let Some(settling) = &mut part.settling {
             settling.remove(&from);
-            if settling.is_empty() && over {
+            if settling.is_empty() && is_finished {
                 self.forget(transaction, effects);
             }
         }
@@ -190,11 +192,11 @@ impl ThreePhase {
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
         self.participant.redo.retain(|_, effect| !effect.done);
         let open = self.open();
-        let at = At::new(effects.persist_lazily(Record::Checkpoint {
+        let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
             open,
         }));
-        self.participant.checkpoint = Some((state, at));
+        self.participant.checkpoint = Some((state, record));
     }
 
     fn open(&self) -> Vec<Transaction> {
@@ -205,17 +207,17 @@ impl ThreePhase {
     /// Rewrites the live records below `before`, a few per call, and releases that log prefix once
     /// none is left.
     pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        let mut left = self.config.options().reclaim_step;
+        let mut budget = self.config.options().reclaim_step;
         let open = self.open();
-        if let Some((state, at)) = &mut self.participant.checkpoint
-            && at.is_before(before)
+        if let Some((state, record)) = &mut self.participant.checkpoint
+            && record.is_before(before)
         {
             let state = state.clone();
-            *at = At::new(effects.persist_lazily(Record::Checkpoint { state, open }));
+            *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint { state, open }));
         }
-        let done = self.rewrite_commits(before, &mut left, effects)
-            && self.rewrite_parts(before, &mut left, effects)
-            && self.rewrite_effects(before, &mut left, effects);
+        let done = self.rewrite_commits(before, &mut budget, effects)
+            && self.rewrite_parts(before, &mut budget, effects)
+            && self.rewrite_effects(before, &mut budget, effects);
         if done {
             effects.release(before);
         }
@@ -224,18 +226,18 @@ impl ThreePhase {
     fn rewrite_commits(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (transaction, live) in self.coordinator.live.iter_mut() {
             let Phase::Decided { unacknowledged, .. } = &live.phase else {
                 continue;
             };
-            if live.at.is_before(before) {
-                if !spend(left) {
+            if live.record.is_before(before) {
+                if !spend(budget) {
                     return false;
                 }
-                live.at = At::new(effects.persist_lazily(Record::Committed {
+                live.record = OldestRecord::new(effects.persist_lazily(Record::Committed {
                     transaction: *transaction,
                     participants: unacknowledged.iter().collect(),
                 }));
@@ -247,27 +249,27 @@ impl ThreePhase {
     fn rewrite_parts(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (transaction, part) in self.participant.parts.iter_mut() {
-            if !part.at.is_before(before) {
+            if !part.record.is_before(before) {
                 continue;
             }
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
             let (transaction, participants) = (*transaction, part.participants.clone());
             if let Some(outcome) = part.outcome() {
                 // The work of a commit is kept in its own `Effect` record or in the checkpoint.
-                part.at = At::new(effects.persist_lazily(Record::Over {
+                part.record = OldestRecord::new(effects.persist_lazily(Record::Over {
                     transaction,
                     participants,
                     outcome,
                 }));
                 continue;
             }
-            part.at = At::new(effects.persist_lazily(Record::Voted {
+            part.record = OldestRecord::new(effects.persist_lazily(Record::Voted {
                 transaction,
                 participants,
                 redo: part.redo.clone(),
@@ -299,17 +301,17 @@ impl ThreePhase {
     fn rewrite_effects(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (order, effect) in self.participant.redo.iter_mut() {
-            if !effect.at.is_before(before) {
+            if !effect.record.is_before(before) {
                 continue;
             }
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
-            effect.at = At::new(effects.persist_lazily(Record::Effect {
+            effect.record = OldestRecord::new(effects.persist_lazily(Record::Effect {
                 transaction: effect.transaction,
                 order: *order,
                 redo: effect.redo.clone(),
@@ -319,9 +321,9 @@ impl ThreePhase {
     }
 }
 
-/// Takes one unit from the budget `left`. Returns false if it is exhausted.
-fn spend(left: &mut usize) -> bool {
-    let has = *left > 0;
-    *left = left.saturating_sub(1);
-    has
+/// Takes one unit from `budget`. Returns false if it is exhausted.
+fn spend(budget: &mut usize) -> bool {
+    let has_budget = *budget > 0;
+    *budget = budget.saturating_sub(1);
+    has_budget
 }

@@ -5,7 +5,11 @@ use consensus_core::{Boot, Effects, NodeId};
 
 impl ThreePhase {
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
-        if self.boots.get(&from).is_some_and(|known| *known < boot) {
+        if self
+            .boots
+            .get(&from)
+            .is_some_and(|known_boot| *known_boot < boot)
+        {
             // The node has restarted, so it was down even if that was not reported.
             self.unreachable.insert(from);
         }
@@ -23,7 +27,7 @@ impl ThreePhase {
 
     /// Records that the incarnation of `node` is at least `boot`.
     pub(crate) fn note_boot(&mut self, node: NodeId, boot: Boot) {
-        let known = self.boots.entry(node).or_insert(boot);
-        *known = boot.max(*known);
+        let known_boot = self.boots.entry(node).or_insert(boot);
+        *known_boot = boot.max(*known_boot);
     }
 }

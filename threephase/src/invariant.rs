@@ -49,7 +49,7 @@ struct History {
     decided: Option<NodeId>,
     committed: BTreeSet<NodeId>,
     aborted: BTreeSet<NodeId>,
-    told: BTreeMap<NodeId, Outcome>,
+    reported: BTreeMap<NodeId, Outcome>,
 }
 
 impl History {
@@ -64,18 +64,18 @@ pub struct ThreePhaseInvariants {
     transactions: BTreeMap<Transaction, History>,
     /// Transactions with new durable records since the last check.
     changed: BTreeSet<Transaction>,
-    judged: [u64; 7],
+    check_counts: [u64; 7],
 }
 
 impl ThreePhaseInvariants {
     fn check(
         &mut self,
         property: Property,
-        holds: bool,
+        condition: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.judged[property as usize] += 1;
-        if holds {
+        self.check_counts[property as usize] += 1;
+        if condition {
             return Ok(());
         }
         Err(Violation {
@@ -84,14 +84,14 @@ impl ThreePhaseInvariants {
         })
     }
 
-    fn of(&mut self, transaction: Transaction) -> &mut History {
+    fn history_of(&mut self, transaction: Transaction) -> &mut History {
         self.transactions.entry(transaction).or_default()
     }
 
     fn check_history(&mut self, transaction: Transaction) -> Result<(), Violation> {
-        let history = self.of(transaction);
-        let both = history.committed.intersection(&history.aborted).next();
-        let both = both.copied();
+        let history = self.history_of(transaction);
+        let contradicting = history.committed.intersection(&history.aborted).next();
+        let contradicting = contradicting.copied();
         let agree = !history.commits() || history.aborted.is_empty();
         let (commits, decided) = (history.commits(), history.decided);
         let (committed, aborted) = (history.committed.clone(), history.aborted.clone());
@@ -100,8 +100,8 @@ impl ThreePhaseInvariants {
             .iter()
             .copied()
             .find(|node| !history.voted.contains(node));
-        self.check(Property::Stability, both.is_none(), || {
-            format!("{transaction}: node {both:?} both committed and aborted")
+        self.check(Property::Stability, contradicting.is_none(), || {
+            format!("{transaction}: node {contradicting:?} both committed and aborted")
         })?;
         self.check(Property::Agreement, agree, || {
             format!(
@@ -122,23 +122,23 @@ impl ThreePhaseInvariants {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
-        let committed = self.of(transaction).commits();
-        let holds = outcome == Outcome::Abort || committed;
-        self.check(Property::ToldIsDurable, holds, || {
+        let committed = self.history_of(transaction).commits();
+        let is_valid = outcome == Outcome::Abort || committed;
+        self.check(Property::ToldIsDurable, is_valid, || {
             format!("{transaction}: node {node} tells of a commit that no disk holds")
         })
     }
 
     /// Checks an outcome reported to a client. A coordinator does not log aborts, so an abort is
     /// checked against the participants' records.
-    fn client_told(
+    fn check_client_outcome(
         &mut self,
         node: NodeId,
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
         self.check_durable(node, transaction, outcome)?;
-        let agrees = outcome == Outcome::Commit || !self.of(transaction).commits();
+        let agrees = outcome == Outcome::Commit || !self.history_of(transaction).commits();
         self.check(Property::Agreement, agrees, || {
             format!(
                 "{transaction}: a client at node {node} was told of an abort, disks hold a commit"
@@ -174,7 +174,7 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
             | Record::End { transaction } => *transaction,
             Record::Checkpoint { .. } => return Ok(()),
         };
-        let history = self.of(transaction);
+        let history = self.history_of(transaction);
         match record {
             Record::Voted { participants, .. } => {
                 history.participants = participants.iter().map(|(node, _)| *node).collect();
@@ -212,15 +212,15 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 yes: true,
                 ..
             } => {
-                let holds = self.of(*transaction).voted.contains(&node);
-                self.check(Property::VoteIsDurable, holds, || {
+                let is_valid = self.history_of(*transaction).voted.contains(&node);
+                self.check(Property::VoteIsDurable, is_valid, || {
                     format!("{transaction}: node {node} says yes, its disk does not")
                 })
             }
             Message::Attempted { transaction, epoch } => {
-                let attempts = &self.of(*transaction).attempts;
-                let holds = attempts.contains(&(node, *epoch));
-                self.check(Property::AttemptIsDurable, holds, || {
+                let attempts = &self.history_of(*transaction).attempts;
+                let is_valid = attempts.contains(&(node, *epoch));
+                self.check(Property::AttemptIsDurable, is_valid, || {
                     format!("{transaction}: node {node} acknowledges round {epoch}, its disk does not hold it")
                 })
             }
@@ -230,12 +230,12 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 stage,
                 ..
             } if *stage != crate::Stage::Gone => {
-                let history = self.of(*transaction);
+                let history = self.history_of(*transaction);
                 let stored = history.elected.get(&node).copied();
                 // A coordinator that is not a participant has no state to persist.
-                let without = !history.voted.contains(&node);
-                let holds = without || stored >= Some(*epoch);
-                self.check(Property::ReportIsDurable, holds, || {
+                let has_not_voted = !history.voted.contains(&node);
+                let is_valid = has_not_voted || stored >= Some(*epoch);
+                self.check(Property::ReportIsDurable, is_valid, || {
                     format!("{transaction}: node {node} reports to round {epoch} and has stored {stored:?}")
                 })
             }
@@ -254,10 +254,14 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                 transaction,
                 outcome,
                 ..
-            } => return self.client_told(node, *transaction, *outcome),
+            } => return self.check_client_outcome(node, *transaction, *outcome),
             _ => return Ok(()),
         };
-        let before = *self.of(transaction).told.entry(node).or_insert(outcome);
+        let before = *self
+            .history_of(transaction)
+            .reported
+            .entry(node)
+            .or_insert(outcome);
         self.check(Property::Stability, before == outcome, || {
             format!(
                 "{transaction}: the resource of node {node} was told {before:?}, then {outcome:?}"
@@ -274,6 +278,6 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

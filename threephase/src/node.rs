@@ -72,7 +72,7 @@ impl Protocol for ThreePhase {
             RecoverError::check_boot(boot, lsn, record.boot_of(node.config.node()))?;
             node.replay(lsn, record);
         }
-        node.participant.find_doubts();
+        node.participant.rebuild_in_doubt();
         Ok(node)
     }
 
@@ -80,8 +80,8 @@ impl Protocol for ThreePhase {
         *self.now = now;
         match input {
             Input::Start => {
-                self.participant.found_in_doubt(now);
-                self.coordinator.found_unconfirmed(now);
+                self.participant.mark_in_doubt(now);
+                self.coordinator.mark_unconfirmed(now);
                 self.start(effects);
             }
             Input::Receive { from, message } => {

@@ -4,7 +4,7 @@ use crate::{
     Epoch, Message, Record, ThreePhase, Timer,
     config::{backoff, first},
     coordinator::reason_of_participants,
-    garbage::At,
+    garbage::OldestRecord,
     parts::{Effect, Part, Participant, State},
     record::{is_read_only, own, read_only},
 };
@@ -34,7 +34,9 @@ impl ThreePhase {
         }
         if let Some(part) = self.participant.parts.get(&transaction) {
             return match part.outcome() {
-                Some(outcome) => self.tell(transaction.coordinator, transaction, outcome, effects),
+                Some(outcome) => {
+                    self.send_outcome(transaction.coordinator, transaction, outcome, effects)
+                }
                 None if part.is_in_doubt() => self.vote(transaction, true, b"", effects),
                 None => {}
             };
@@ -65,8 +67,8 @@ impl ThreePhase {
         self.participant.parts.insert(transaction, part);
         self.wait_for_outcome(transaction, effects);
         // The request to the resource depends on no record and does not bind this node.
-        let why = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Prepare { transaction, work }, why);
+        let justification = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Prepare { transaction, work }, justification);
     }
 
     fn vote(
@@ -114,9 +116,9 @@ impl ThreePhase {
         part.redo = redo.clone();
         part.state = State::Wait;
         part.since = self.now;
-        self.participant.doubts.insert(transaction);
+        self.participant.in_doubt.insert(transaction);
         let oldest = self.participant.oldest_live.get(&transaction.coordinator);
-        part.at = At::new(effects.persist(Record::Voted {
+        part.record = OldestRecord::new(effects.persist(Record::Voted {
             transaction,
             participants: part.participants.clone(),
             redo,
@@ -150,7 +152,7 @@ impl ThreePhase {
             return;
         };
         if let Some(outcome) = part.outcome() {
-            return self.tell(from, transaction, outcome, effects);
+            return self.send_outcome(from, transaction, outcome, effects);
         }
         if !part.is_in_doubt() || epoch.node != from {
             self.counters.refused.foreign_transactions += 1;
@@ -220,9 +222,11 @@ impl ThreePhase {
                 && !self.is_past(transaction);
             // The resource may have prepared the transaction in an earlier incarnation that crashed
             // before logging its vote, and may hold a heuristic commit by now.
-            let asks = is_open && self.boot > Boot(1);
+            let must_inquire = is_open && self.boot > Boot(1);
             if is_open && has_room {
-                let state = State::Aborted { done: !asks };
+                let state = State::Aborted {
+                    done: !must_inquire,
+                };
                 let part = Part::new(transaction, Vec::new(), state);
                 self.participant.parts.insert(transaction, part);
                 self.wait_for_outcome(transaction, effects);
@@ -233,7 +237,7 @@ impl ThreePhase {
                     .or_insert(transaction);
                 *newest = transaction.max(*newest);
             }
-            if asks {
+            if must_inquire {
                 return effects.emit(Event::Abort { transaction });
             }
             // A commit without any state here was already applied and forgotten.
@@ -292,7 +296,7 @@ impl ThreePhase {
         };
         let (voted, redo) = (part.is_in_doubt(), core::mem::take(&mut part.redo));
         let inquiries = core::mem::take(&mut part.inquiries);
-        self.participant.doubts.remove(&transaction);
+        self.participant.in_doubt.remove(&transaction);
         part.election = None;
         part.rounds = 0;
         let order = match outcome {
@@ -332,7 +336,7 @@ impl ThreePhase {
                     transaction,
                     redo: redo.clone(),
                     done: false,
-                    at: part.at,
+                    record: part.record,
                 };
                 self.participant.redo.insert(order, effect);
                 effects.emit(Event::Commit { transaction, redo });
@@ -342,7 +346,7 @@ impl ThreePhase {
         self.wait_for_outcome(transaction, effects);
     }
 
-    pub(crate) fn tell(
+    pub(crate) fn send_outcome(
         &mut self,
         to: NodeId,
         transaction: Transaction,
@@ -361,7 +365,7 @@ impl ThreePhase {
     pub(crate) fn on_done(
         &mut self,
         transaction: Transaction,
-        kept: Kept,
+        durability: Kept,
         effects: &mut Effects<Self>,
     ) {
         let part = self.participant.parts.get_mut(&transaction);
@@ -379,12 +383,12 @@ impl ThreePhase {
             // resource.
             None => {
                 let mut redo = self.participant.redo.iter();
-                let found = redo.find(|(_, effect)| effect.transaction == transaction);
-                found.map(|(order, _)| *order)
+                let entry = redo.find(|(_, effect)| effect.transaction == transaction);
+                entry.map(|(order, _)| *order)
             }
         };
         if let Some(order) = order {
-            self.participant.effect_done(order, kept);
+            self.participant.effect_done(order, durability);
         }
         self.acknowledge(transaction, effects);
         self.drop_past(transaction, effects);
@@ -427,8 +431,8 @@ impl ThreePhase {
 }
 
 impl Participant {
-    fn effect_done(&mut self, order: u64, kept: Kept) {
-        match kept {
+    fn effect_done(&mut self, order: u64, durability: Kept) {
+        match durability {
             Kept::Resource => {
                 self.redo.remove(&order);
             }
@@ -473,12 +477,15 @@ impl ThreePhase {
     /// back. Elections that failed without that node have become infrequent, and wait a long time
     /// for its report.
     pub(crate) fn reset_election_backoff(&mut self, node: NodeId, effects: &mut Effects<Self>) {
-        let doubts: Vec<Transaction> = self.participant.doubts.iter().copied().collect();
-        for transaction in doubts {
+        let in_doubt: Vec<Transaction> = self.participant.in_doubt.iter().copied().collect();
+        for transaction in in_doubt {
             let Some(part) = self.participant.parts.get_mut(&transaction) else {
                 continue;
             };
-            let is_named = part.participants.iter().any(|(named, _)| *named == node);
+            let is_named = part
+                .participants
+                .iter()
+                .any(|(participant, _)| *participant == node);
             // After a single timeout, the backoff has not grown yet.
             if part.rounds > 1 && (is_named || transaction.coordinator == node) {
                 part.rounds = 0;
@@ -510,11 +517,11 @@ impl ThreePhase {
         }
     }
 
-    /// The first `most` in-doubt transactions, each with the nodes that could resolve it.
-    pub(crate) fn in_doubt(&self, most: usize) -> Vec<(Transaction, Vec<NodeId>)> {
+    /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
+    pub(crate) fn in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
         let me = self.config.node();
-        let doubts = self.participant.in_doubt().take(most);
-        let doubts = doubts.map(|(transaction, part)| {
+        let in_doubt = self.participant.in_doubt().take(limit);
+        let in_doubt = in_doubt.map(|(transaction, part)| {
             let (mut nodes, coordinator) = (part.others(me), transaction.coordinator);
             // Add the coordinator, which need not be a participant. A coordinator without other
             // participants lists itself, because an empty list means that an operator is needed.
@@ -523,6 +530,6 @@ impl ThreePhase {
             }
             (*transaction, nodes)
         });
-        doubts.collect()
+        in_doubt.collect()
     }
 }

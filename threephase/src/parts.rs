@@ -1,6 +1,8 @@
 //! The participant's state: its part in each transaction, and the set of in-doubt transactions.
 
-use crate::{Epoch, config::first, election::Election, garbage::At, record::is_read_only};
+use crate::{
+    Epoch, config::first, election::Election, garbage::OldestRecord, record::is_read_only,
+};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
@@ -20,12 +22,12 @@ pub(crate) struct Participant {
     pub(crate) parts: SequenceMap<Transaction, Part>,
     /// The in-doubt subset of `parts`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
-    pub(crate) doubts: SequenceSet<Transaction>,
+    pub(crate) in_doubt: SequenceSet<Transaction>,
     /// Commits that no checkpoint covers, keyed by commit order.
     pub(crate) redo: SequenceMap<u64, Effect>,
     /// The number of commits so far.
     pub(crate) commits: u64,
-    pub(crate) checkpoint: Option<(Bytes, At)>,
+    pub(crate) checkpoint: Option<(Bytes, OldestRecord)>,
     /// Each coordinator's oldest live transaction. All older ones of the same incarnation are
     /// finished at every participant.
     pub(crate) oldest_live: BTreeMap<NodeId, Transaction>,
@@ -43,7 +45,7 @@ pub(crate) struct Part {
     /// The newest round that this participant has joined.
     pub(crate) elected: Epoch,
     /// The highest round number seen in a `Refuse`. The next campaign exceeds it.
-    pub(crate) heard: u64,
+    pub(crate) highest_refused_round: u64,
     /// The round of the newest pre-commit or pre-abort.
     pub(crate) attempt: Epoch,
     /// Whether this node has crashed since it voted. If so, the termination protocol does not count
@@ -58,7 +60,7 @@ pub(crate) struct Part {
     /// Clients that wait for the outcome, if this node coordinated the transaction and has
     /// restarted since.
     pub(crate) inquiries: Vec<Token>,
-    pub(crate) at: At,
+    pub(crate) record: OldestRecord,
     /// When this node voted, on its own clock.
     pub(crate) since: IgnoredInEq<Time>,
 }
@@ -87,7 +89,7 @@ pub(crate) struct Effect {
     pub(crate) transaction: Transaction,
     pub(crate) redo: Bytes,
     pub(crate) done: bool,
-    pub(crate) at: At,
+    pub(crate) record: OldestRecord,
 }
 
 impl Part {
@@ -101,14 +103,14 @@ impl Part {
             state,
             redo: Bytes::new(),
             elected: first(transaction),
-            heard: 1,
+            highest_refused_round: 1,
             attempt: Epoch::default(),
             recovered: false,
             election: None,
             rounds: 0,
             settling: None,
             inquiries: Vec::new(),
-            at: At::NONE,
+            record: OldestRecord::NONE,
             since: IgnoredInEq::default(),
         }
     }
@@ -143,31 +145,31 @@ impl Part {
 
 impl Participant {
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
-    pub(crate) fn found_in_doubt(&mut self, now: Time) {
+    pub(crate) fn mark_in_doubt(&mut self, now: Time) {
         for part in self.parts.values_mut() {
             *part.since = now;
         }
     }
 
     /// Scans all parts for in-doubt transactions.
-    fn search_doubts(&self) -> impl Iterator<Item = &Transaction> {
-        let doubts = self.parts.iter().filter(|(_, part)| part.is_in_doubt());
-        doubts.map(|(transaction, _)| transaction)
+    fn scan_in_doubt(&self) -> impl Iterator<Item = &Transaction> {
+        let in_doubt = self.parts.iter().filter(|(_, part)| part.is_in_doubt());
+        in_doubt.map(|(transaction, _)| transaction)
     }
 
-    /// Rebuilds `doubts` after replay.
-    pub(crate) fn find_doubts(&mut self) {
-        self.doubts = self.search_doubts().copied().collect();
+    /// Rebuilds `in_doubt` after replay.
+    pub(crate) fn rebuild_in_doubt(&mut self) {
+        self.in_doubt = self.scan_in_doubt().copied().collect();
     }
 
-    pub(crate) fn doubts_are_consistent(&self) -> bool {
-        self.search_doubts().eq(self.doubts.iter())
+    pub(crate) fn in_doubt_is_consistent(&self) -> bool {
+        self.scan_in_doubt().eq(self.in_doubt.iter())
     }
 
     /// The parts in doubt.
     pub(crate) fn in_doubt(&self) -> impl Iterator<Item = (&Transaction, &Part)> + Clone {
-        let doubts = self.doubts.iter();
-        doubts.filter_map(|transaction| Some((transaction, self.parts.get(transaction)?)))
+        let in_doubt = self.in_doubt.iter();
+        in_doubt.filter_map(|transaction| Some((transaction, self.parts.get(transaction)?)))
     }
 
     pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {

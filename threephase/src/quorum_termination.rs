@@ -10,8 +10,9 @@ use consensus_core::{NodeId, contract::atomic_commit::Outcome, majority};
 /// Applies the E3PC termination rule to the reports. None of the reporting sites has decided,
 /// because such a site responds with its decision instead.
 ///
-/// `enough` means that a quorum of reports suffices, and `late` that no more are expected. `any`
-/// enables the injected bug that counts a pre-commit even if a newer attempt was reported.
+/// `quorum_suffices` means that a quorum of reports suffices, and `has_timed_out` that no more are
+/// expected. `ignores_attempts` enables the injected bug that counts a pre-commit even if a newer
+/// attempt was reported.
 ///
 /// A decision requires a quorum that acknowledged the attempt of one round. Every quorum of reports
 /// intersects it, and a site that has joined a newer round rejects older attempts. So if an attempt
@@ -20,27 +21,30 @@ use consensus_core::{NodeId, contract::atomic_commit::Outcome, majority};
 pub(crate) fn evaluate(
     part: &Part,
     election: &Election,
-    enough: bool,
-    late: bool,
-    any: bool,
+    quorum_suffices: bool,
+    has_timed_out: bool,
+    ignores_attempts: bool,
 ) -> Verdict {
-    let heard = |node: &NodeId| election.reports.contains_key(node);
+    let has_reported = |node: &NodeId| election.reports.contains_key(node);
     let participants = part.participants.iter().map(|(node, _)| *node);
-    let missing: alloc::vec::Vec<_> = participants.clone().filter(|node| !heard(node)).collect();
+    let missing: alloc::vec::Vec<_> = participants
+        .clone()
+        .filter(|node| !has_reported(node))
+        .collect();
     let reports = participants.filter_map(|node| election.reports.get(&node).copied());
     let count = reports.clone().count();
     if count < majority(part.participants.len()) {
-        return match late {
+        return match has_timed_out {
             true => Verdict::Blocked(missing),
             false => Verdict::Wait,
         };
     }
-    if !enough && !missing.is_empty() {
+    if !quorum_suffices && !missing.is_empty() {
         return Verdict::Wait;
     }
     let newest = reports.clone().map(|report| report.attempt).max();
-    let mut counted = reports.filter(|report| any || Some(report.attempt) == newest);
-    let commits = match any {
+    let mut counted = reports.filter(|report| ignores_attempts || Some(report.attempt) == newest);
+    let commits = match ignores_attempts {
         true => counted.any(|report| report.stage == Stage::PreCommitted),
         false => counted.all(|report| report.stage == Stage::PreCommitted),
     };

@@ -2,8 +2,8 @@
 
 use crate::{
     Message, Record, ThreePhase,
-    coordinator::Live,
-    garbage::At,
+    coordinator::LiveTransaction,
+    garbage::OldestRecord,
     parts::{Effect, Part, State},
     record::is_read_only,
 };
@@ -28,7 +28,7 @@ impl ThreePhase {
                 let part = Part {
                     redo,
                     recovered: true,
-                    at: At::new(lsn),
+                    record: OldestRecord::new(lsn),
                     ..Part::new(transaction, participants, State::Wait)
                 };
                 // A rewritten record may come after the outcome of its transaction.
@@ -67,7 +67,7 @@ impl ThreePhase {
                 transaction,
                 participants,
             } => {
-                let live = Live::resumed(participants, At::new(lsn));
+                let live = LiveTransaction::resumed(participants, OldestRecord::new(lsn));
                 self.coordinator.live.insert(transaction, live);
             }
             Record::End { transaction } => {
@@ -86,7 +86,7 @@ impl ThreePhase {
                     Outcome::Abort => State::Aborted { done: false },
                 };
                 let part = Part {
-                    at: At::new(lsn),
+                    record: OldestRecord::new(lsn),
                     ..Part::new(transaction, participants, state)
                 };
                 self.participant
@@ -103,14 +103,14 @@ impl ThreePhase {
                     transaction,
                     redo,
                     done: false,
-                    at: At::new(lsn),
+                    record: OldestRecord::new(lsn),
                 };
                 self.participant.redo.get_or_insert_with(order, || effect);
             }
             Record::Checkpoint { state, open } => {
                 let redo = &mut self.participant.redo;
                 redo.retain(|_, effect| open.contains(&effect.transaction));
-                self.participant.checkpoint = Some((state, At::new(lsn)));
+                self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
         }
     }
@@ -134,7 +134,7 @@ impl ThreePhase {
                     transaction,
                     redo,
                     done: false,
-                    at: part.at,
+                    record: part.record,
                 };
                 self.participant.redo.insert(order, effect);
             }
@@ -154,8 +154,8 @@ impl ThreePhase {
     pub(crate) fn start(&mut self, effects: &mut Effects<Self>) {
         self.rebuild_resource(effects);
         self.repeat_aborts(effects);
-        let known: Vec<_> = self.participant.parts.keys().copied().collect();
-        for transaction in &known {
+        let transactions: Vec<_> = self.participant.parts.keys().copied().collect();
+        for transaction in &transactions {
             // Restore the locks before any request is served.
             if let Some(part) = self.participant.parts.get(transaction)
                 && part.is_in_doubt()
@@ -167,7 +167,7 @@ impl ThreePhase {
                 });
             }
         }
-        for transaction in known {
+        for transaction in transactions {
             self.wait_for_outcome(transaction, effects);
         }
         let open: Vec<_> = self.coordinator.live.keys().copied().collect();
@@ -175,12 +175,14 @@ impl ThreePhase {
             self.send_phase_message(transaction, effects);
         }
         let (boot, me) = (self.boot, self.config.node());
-        let only = self.config.options().coordinator;
+        let sole_coordinator = self.config.options().coordinator;
         // Announce this incarnation. Coordinators send `CanCommit` only to known incarnations, and
         // all nodes must learn that a coordinator has restarted.
         let members = self.config.members().clone();
         for node in members.others(me) {
-            if only.is_none_or(|only| only == node || only == me) {
+            if sole_coordinator
+                .is_none_or(|sole_coordinator| sole_coordinator == node || sole_coordinator == me)
+            {
                 effects.send(node, Message::Hello { boot });
             }
         }

@@ -13,8 +13,8 @@ use consensus_core::{
 /// Applies the termination rule of classic three-phase commit to the reports. None of the reporting
 /// sites has decided, because such a site responds with its decision instead.
 ///
-/// `late` means that the sites that have not responded have failed. `all_equal` enables the
-/// injected bug that treats recovered sites as operational.
+/// `has_timed_out` means that the sites that have not responded have failed. `all_equal` enables
+/// the injected bug that treats recovered sites as operational.
 ///
 /// An operational candidate considers only operational sites. If any of them is pre-committed, it
 /// brings all to pre-commit and then commits. If all are in `Wait`, it aborts: no failed site can
@@ -31,14 +31,14 @@ pub(crate) fn evaluate(
     transaction: Transaction,
     part: &Part,
     election: &Election,
-    late: bool,
+    has_timed_out: bool,
     all_equal: bool,
 ) -> Verdict {
     let silent = |node: &NodeId| !election.reports.contains_key(node);
     let participants = part.participants.iter().map(|(node, _)| *node);
     let missing: alloc::vec::Vec<_> = participants.filter(silent).collect();
     let heard_coordinator = me == transaction.coordinator || !silent(&transaction.coordinator);
-    if !(late || missing.is_empty() && heard_coordinator) {
+    if !(has_timed_out || missing.is_empty() && heard_coordinator) {
         return Verdict::Wait;
     }
     let recovered = part.recovered && !all_equal;

@@ -77,15 +77,16 @@ impl Algorithm for TwoPhase {
     /// A round of votes takes a round trip and two disk writes.
     fn timeouts(options: &Options) -> Option<Timeouts> {
         let defaults = Options::default();
-        let waits = |options: &Options| (options.resend, options.inquire, options.vote_rounds);
+        let timeouts_of =
+            |options: &Options| (options.resend, options.inquire, options.vote_rounds);
         let limit = Timeouts::fixed("resend", options.resend, options.resend / 2);
-        Some(limit.stretched_when(waits(options) == waits(&defaults)))
+        Some(limit.stretched_when(timeouts_of(options) == timeouts_of(&defaults)))
     }
 
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
         let commits = self.participant.redo.log_bytes();
         match &self.participant.checkpoint {
-            Some((state, at)) => Some((at.lsn()?, state.len() + commits)),
+            Some((state, record)) => Some((record.lsn()?, state.len() + commits)),
             None => Some((Lsn::ZERO, commits)),
         }
     }

@@ -182,9 +182,13 @@ impl Config {
     /// Fails if `node` or the coordinator is not a member, or an option is out of range. Nothing
     /// has been started; the operator must correct the configuration.
     pub fn new(node: NodeId, members: Members, options: Options) -> Result<Self, ConfigError> {
-        let named = [Some(node), options.coordinator];
-        if let Some(stranger) = named.into_iter().flatten().find(|n| !members.contains(*n)) {
-            return Err(ConfigError::NotAMember(stranger));
+        let required_members = [Some(node), options.coordinator];
+        if let Some(non_member) = required_members
+            .into_iter()
+            .flatten()
+            .find(|n| !members.contains(*n))
+        {
+            return Err(ConfigError::NotAMember(non_member));
         }
         let positive = [
             ("resend", !options.resend.is_zero()),
@@ -194,7 +198,7 @@ impl Config {
             ("span_max", options.span_max > 0),
             ("reclaim_step", options.reclaim_step > 0),
         ];
-        if let Some((field, _)) = positive.iter().find(|(_, holds)| !holds) {
+        if let Some((field, _)) = positive.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
         Ok(Self {
@@ -249,9 +253,9 @@ impl Config {
     /// Like [`prepare_timeout`](Self::prepare_timeout), for a one-phase commit, which is resent
     /// until the participant responds.
     pub(crate) fn one_phase_timeout(&self, bytes: usize, round: u32) -> RangeInclusive<Duration> {
-        let travels = transit_time(bytes).saturating_mul(1 << round.min(3));
+        let transit = transit_time(bytes).saturating_mul(1 << round.min(3));
         let resend = *backoff(self.options.resend, round).start();
-        let low = resend.saturating_add(travels);
+        let low = resend.saturating_add(transit);
         low..=low.saturating_mul(2)
     }
 }

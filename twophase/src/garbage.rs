@@ -16,9 +16,9 @@ const FORGET_STEP: usize = 1_024;
 /// The LSN of the oldest record that some state depends on. Ignored by `Eq` and `Hash`, because it
 /// does not affect protocol behavior.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct At(IgnoredInEq<Option<Lsn>>);
+pub(crate) struct OldestRecord(IgnoredInEq<Option<Lsn>>);
 
-impl At {
+impl OldestRecord {
     pub(crate) const NONE: Self = Self(IgnoredInEq(None));
 
     pub(crate) const fn new(lsn: Lsn) -> Self {
@@ -26,8 +26,8 @@ impl At {
     }
 
     /// Adds a dependency on the record at `lsn`.
-    pub(crate) fn keep(&mut self, lsn: Lsn) {
-        self.0 = IgnoredInEq(Some(self.0.map_or(lsn, |at| at.min(lsn))));
+    pub(crate) fn depend_on(&mut self, lsn: Lsn) {
+        self.0 = IgnoredInEq(Some(self.0.map_or(lsn, |oldest| oldest.min(lsn))));
     }
 
     pub(crate) const fn lsn(self) -> Option<Lsn> {
@@ -35,7 +35,7 @@ impl At {
     }
 
     fn is_before(self, before: Lsn) -> bool {
-        self.0.is_some_and(|at| at < before)
+        self.0.is_some_and(|oldest| oldest < before)
     }
 }
 
@@ -54,11 +54,11 @@ impl TwoPhase {
             return;
         }
         let coordinator = oldest_live.coordinator;
-        let known = &mut self.participant.oldest_live;
-        let known = known.entry(coordinator).or_insert(oldest_live);
-        *known = oldest_live.max(*known);
+        let watermarks = &mut self.participant.oldest_live;
+        let watermark = watermarks.entry(coordinator).or_insert(oldest_live);
+        *watermark = oldest_live.max(*watermark);
         let first = start_of(coordinator, Boot(0));
-        let past: Vec<_> = self
+        let obsolete: Vec<_> = self
             .participant
             .parts
             .range(first..oldest_live)
@@ -66,7 +66,7 @@ impl TwoPhase {
             .filter(|(_, part)| part.is_over())
             .map(|(transaction, _)| *transaction)
             .collect();
-        for transaction in past {
+        for transaction in obsolete {
             self.participant.forget(transaction);
         }
         let aborts = &mut self.participant.unilateral_aborts;
@@ -82,8 +82,14 @@ impl TwoPhase {
 
     /// Like [`Self::forget_before`], for one transaction that has just finished.
     pub(crate) fn drop_past(&mut self, transaction: Transaction) {
-        let over = |part: &Part| part.is_over();
-        if self.is_past(transaction) && self.participant.parts.get(&transaction).is_some_and(over) {
+        let is_finished = |part: &Part| part.is_over();
+        if self.is_past(transaction)
+            && self
+                .participant
+                .parts
+                .get(&transaction)
+                .is_some_and(is_finished)
+        {
             self.participant.forget(transaction);
         }
     }
@@ -122,14 +128,14 @@ impl TwoPhase {
             covered.peek() != Some(&order)
         });
         participant
-            .by_hand
+            .heuristic_commits
             .retain(|_, order| redo.contains_key(order));
         let open = self.participant.open();
-        let at = At::new(effects.persist_lazily(Record::Checkpoint {
+        let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
             open,
         }));
-        self.participant.checkpoint = Some((state, at));
+        self.participant.checkpoint = Some((state, record));
     }
 }
 
@@ -160,11 +166,11 @@ impl TwoPhase {
     /// Rewrites the live records below `before`, a few per call, and releases that log prefix once
     /// none is left.
     pub(crate) fn on_reclaim(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        let mut left = self.config.options().reclaim_step;
-        let done = self.rewrite_decisions(before, &mut left, effects)
-            && self.rewrite_doubts(before, &mut left, effects)
-            && self.rewrite_outcomes(before, &mut left, effects)
-            && self.rewrite_effects(before, &mut left, effects);
+        let mut budget = self.config.options().reclaim_step;
+        let done = self.rewrite_decisions(before, &mut budget, effects)
+            && self.rewrite_in_doubt(before, &mut budget, effects)
+            && self.rewrite_outcomes(before, &mut budget, effects)
+            && self.rewrite_effects(before, &mut budget, effects);
         if done {
             effects.release(before);
         }
@@ -173,11 +179,11 @@ impl TwoPhase {
     fn rewrite_decisions(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         for (transaction, live) in self.coordinator.live.iter_mut() {
-            if !live.at.is_before(before) {
+            if !live.record.is_before(before) {
                 continue;
             }
             let record = match &live.phase {
@@ -197,50 +203,54 @@ impl TwoPhase {
                 },
                 Phase::Greeting { .. } | Phase::Delegated { .. } => continue,
             };
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
-            live.at = At::new(effects.persist_lazily(record));
+            live.record = OldestRecord::new(effects.persist_lazily(record));
         }
         true
     }
 
-    fn rewrite_doubts(
+    fn rewrite_in_doubt(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         let Participant {
             parts,
-            doubts,
+            in_doubt,
             redo,
             ..
         } = &mut self.participant;
-        for transaction in doubts.iter().copied() {
+        for transaction in in_doubt.iter().copied() {
             let Some(part) = parts.get_mut(&transaction) else {
                 continue;
             };
-            let by_hand = match part.state {
+            let heuristic = match part.state {
                 State::ByHand { outcome, order, .. } => Some((outcome, order)),
                 _ => None,
             };
-            let (State::Prepared(doubt) | State::ByHand { doubt, .. }) = &mut part.state else {
+            let (State::Prepared(prepared)
+            | State::ByHand {
+                doubt: prepared, ..
+            }) = &mut part.state
+            else {
                 continue;
             };
-            if !doubt.at.is_before(before) {
+            if !prepared.record.is_before(before) {
                 continue;
             }
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
-            doubt.at = At::new(effects.persist_lazily(Record::Prepared {
+            prepared.record = OldestRecord::new(effects.persist_lazily(Record::Prepared {
                 transaction,
                 presumption: part.presumption,
                 participants: part.participants.clone(),
-                redo: doubt.redo.clone(),
+                redo: prepared.redo.clone(),
             }));
-            if let Some((outcome, order)) = by_hand {
+            if let Some((outcome, order)) = heuristic {
                 effects.persist_lazily(Record::ByHand {
                     transaction,
                     outcome,
@@ -258,27 +268,27 @@ impl TwoPhase {
     fn rewrite_outcomes(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        for (transaction, (by_hand, truth, at)) in &mut self.participant.damage {
-            if at.is_before(before) {
-                *at = At::new(effects.persist_lazily(Record::Damage {
+        for (transaction, (heuristic, actual, record)) in &mut self.participant.damage {
+            if record.is_before(before) {
+                *record = OldestRecord::new(effects.persist_lazily(Record::Damage {
                     transaction: *transaction,
-                    by_hand: *by_hand,
-                    truth: *truth,
+                    by_hand: *heuristic,
+                    truth: *actual,
                 }));
             }
         }
-        for (transaction, at) in &mut self.participant.unilateral_aborts {
-            if !at.is_before(before) {
+        for (transaction, record) in &mut self.participant.unilateral_aborts {
+            if !record.is_before(before) {
                 continue;
             }
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
             let transaction = *transaction;
-            *at = At::new(effects.persist_lazily(Record::Aborted { transaction }));
+            *record = OldestRecord::new(effects.persist_lazily(Record::Aborted { transaction }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
         for (transaction, part) in parts.iter_mut() {
@@ -295,10 +305,10 @@ impl TwoPhase {
             if !at.is_before(before) || redo.contains_key(order) {
                 continue;
             }
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
-            *at = At::new(effects.persist_lazily(Record::Committed {
+            *at = OldestRecord::new(effects.persist_lazily(Record::Committed {
                 transaction: *transaction,
                 order: *order,
                 redo: None,
@@ -310,55 +320,57 @@ impl TwoPhase {
     fn rewrite_effects(
         &mut self,
         before: Lsn,
-        left: &mut usize,
+        budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
         let open = self.participant.open();
-        if let Some((state, at)) = &mut self.participant.checkpoint
-            && at.is_before(before)
+        if let Some((state, record)) = &mut self.participant.checkpoint
+            && record.is_before(before)
         {
             // List every commit that is open now, because the commits after the old checkpoint are
             // rewritten after this record anyway.
-            *at = At::new(effects.persist_lazily(Record::Checkpoint {
+            *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
                 state: state.clone(),
                 open,
             }));
         }
         let Participant { parts, redo, .. } = &mut self.participant;
         for (order, effect) in redo.iter_mut() {
-            if !effect.at.is_before(before) {
+            if !effect.record.is_before(before) {
                 continue;
             }
             let transaction = effect.transaction;
             if let Some(State::ByHand { doubt, .. }) = parts.get(&transaction).map(|p| &p.state) {
                 // The actual outcome is still unknown, so the records of the heuristic decision
                 // suffice.
-                effect.at = doubt.at;
+                effect.record = doubt.record;
                 continue;
             }
-            if !spend(left) {
+            if !spend(budget) {
                 return false;
             }
-            effect.at = At::NONE;
-            if effect.wrong {
+            effect.record = OldestRecord::NONE;
+            if effect.is_contradicted {
                 // Without this abort, recovery would conclude from the commit record that the
                 // heuristic decision was right.
                 let aborted = Record::Aborted { transaction };
-                effect.at.keep(effects.persist_lazily(aborted));
+                effect.record.depend_on(effects.persist_lazily(aborted));
             }
-            effect.at.keep(effects.persist_lazily(Record::Committed {
-                transaction,
-                order: *order,
-                redo: Some(effect.redo.clone()),
-            }));
+            effect
+                .record
+                .depend_on(effects.persist_lazily(Record::Committed {
+                    transaction,
+                    order: *order,
+                    redo: Some(effect.redo.clone()),
+                }));
         }
         true
     }
 }
 
-/// Takes one unit from the budget `left`. Returns false if it is exhausted.
-fn spend(left: &mut usize) -> bool {
-    let has = *left > 0;
-    *left = left.saturating_sub(1);
-    has
+/// Takes one unit from `budget`. Returns false if it is exhausted.
+fn spend(budget: &mut usize) -> bool {
+    let has_budget = *budget > 0;
+    *budget = budget.saturating_sub(1);
+    has_budget
 }

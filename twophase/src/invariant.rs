@@ -45,21 +45,21 @@ struct History {
     prepared: BTreeSet<NodeId>,
     committed: BTreeSet<NodeId>,
     aborted: BTreeSet<NodeId>,
-    by_hand: BTreeSet<NodeId>,
+    heuristic: BTreeSet<NodeId>,
     /// The coordinator's decision.
     decided: Option<Outcome>,
     /// Whether the coordinator logged a second, contradictory decision.
     reversed: bool,
     /// The participants that were asked, under presumed commit.
-    asked: Vec<NodeId>,
+    contacted: Vec<NodeId>,
     /// The participants that have to acknowledge.
-    owing: Vec<NodeId>,
-    ended: bool,
+    must_acknowledge: Vec<NodeId>,
+    has_ended: bool,
     /// The read-only participants. Known only from their votes, because they log nothing.
     read_only: BTreeSet<NodeId>,
     /// The participants that have voted no, and in which incarnation.
     refused: BTreeMap<NodeId, Boot>,
-    told: BTreeMap<NodeId, Outcome>,
+    reported: BTreeMap<NodeId, Outcome>,
 }
 
 /// Checks the invariants of one cluster. Each call touches one transaction.
@@ -69,24 +69,24 @@ pub struct TwoPhaseInvariants {
     /// Transactions with new durable records since the last check. Properties that span several
     /// nodes are checked only after all their records have been observed.
     changed: BTreeSet<Transaction>,
-    judged: [u64; 7],
+    check_counts: [u64; 7],
 }
 
 impl History {
     fn outcome(&self) -> Option<Outcome> {
-        let committed = self.committed.difference(&self.by_hand).next();
+        let committed = self.committed.difference(&self.heuristic).next();
         self.decided.or(committed.map(|_| Outcome::Commit))
     }
 
     fn disagreement(&self) -> Option<String> {
-        let committed = self.committed.difference(&self.by_hand).next();
-        let aborted = self.aborted.difference(&self.by_hand).next();
-        let against = match self.decided {
+        let committed = self.committed.difference(&self.heuristic).next();
+        let aborted = self.aborted.difference(&self.heuristic).next();
+        let contradicting = match self.decided {
             Some(Outcome::Commit) => aborted,
             Some(Outcome::Abort) => committed,
             None => aborted.filter(|_| committed.is_some()),
         };
-        against.map(|node| {
+        contradicting.map(|node| {
             format!(
                 "decided {:?}, committed at {:?}, aborted at {:?}; node {node} is in the wrong",
                 self.decided, self.committed, self.aborted
@@ -96,35 +96,37 @@ impl History {
 
     /// A participant that must acknowledge the decision but has not logged the outcome yet.
     fn lagging(&self) -> Option<NodeId> {
-        let has = match self.decided {
+        let agreeing = match self.decided {
             Some(Outcome::Commit) => &self.committed,
             Some(Outcome::Abort) | None => &self.aborted,
         };
-        let mut owing = self.owing().iter().copied();
-        owing.find(|node| {
-            !has.contains(node) && !self.by_hand.contains(node) && !self.refused.contains_key(node)
+        let mut outstanding = self.required_acks().iter().copied();
+        outstanding.find(|node| {
+            !agreeing.contains(node)
+                && !self.heuristic.contains(node)
+                && !self.refused.contains_key(node)
         })
     }
 
     /// The participants that must acknowledge, according to the durable records.
-    fn owing(&self) -> &[NodeId] {
+    fn required_acks(&self) -> &[NodeId] {
         match self.decided {
             // An abort under presumed commit is not forced, so assume all participants that were
             // asked.
-            None => &self.asked,
-            Some(_) => &self.owing,
+            None => &self.contacted,
+            Some(_) => &self.must_acknowledge,
         }
     }
 
     /// A participant whose vote is missing or no. There must be none if the decision is commit.
-    fn unwilling(&self, transaction: Transaction) -> Option<NodeId> {
+    fn missing_yes_vote(&self, transaction: Transaction) -> Option<NodeId> {
         let willing = |node: &NodeId| {
             self.prepared.contains(node)
                 || self.read_only.contains(node)
                 // The coordinator's vote to itself is not observable as a message.
-                || *node == transaction.coordinator && !self.owing.contains(node)
+                || *node == transaction.coordinator && !self.must_acknowledge.contains(node)
         };
-        let all = self.asked.iter().chain(&self.owing);
+        let all = self.contacted.iter().chain(&self.must_acknowledge);
         let silent = all.copied().find(|node| !willing(node));
         silent.or(self.refused.keys().next().copied())
     }
@@ -134,11 +136,11 @@ impl TwoPhaseInvariants {
     fn check(
         &mut self,
         property: Property,
-        holds: bool,
+        condition: bool,
         detail: impl FnOnce() -> String,
     ) -> Result<(), Violation> {
-        self.judged[property as usize] += 1;
-        if holds {
+        self.check_counts[property as usize] += 1;
+        if condition {
             return Ok(());
         }
         Err(Violation {
@@ -147,7 +149,7 @@ impl TwoPhaseInvariants {
         })
     }
 
-    fn of(&mut self, transaction: Transaction) -> &mut History {
+    fn history_of(&mut self, transaction: Transaction) -> &mut History {
         self.transactions.entry(transaction).or_default()
     }
 
@@ -157,16 +159,17 @@ impl TwoPhaseInvariants {
         };
         let disagreement = history.disagreement();
         let twice = history.committed.intersection(&history.aborted);
-        let turned = twice.copied().find(|node| !history.by_hand.contains(node));
+        let turned = twice
+            .copied()
+            .find(|node| !history.heuristic.contains(node));
         let reversed = history.reversed;
         let commits = history.decided == Some(Outcome::Commit);
-        let unwilling = history.unwilling(transaction).filter(|_| commits);
-        let ended = history.ended && commits;
-        let lagging = history
-            .owing
-            .iter()
-            .copied()
-            .find(|node| !history.committed.contains(node) && !history.by_hand.contains(node));
+        let unwilling = history.missing_yes_vote(transaction).filter(|_| commits);
+        let has_ended = history.has_ended && commits;
+        let lagging =
+            history.must_acknowledge.iter().copied().find(|node| {
+                !history.committed.contains(node) && !history.heuristic.contains(node)
+            });
         self.check(
             Property::Stability,
             turned.is_none() && !reversed,
@@ -183,7 +186,7 @@ impl TwoPhaseInvariants {
                 format!("{transaction} was decided to commit without the vote of {unwilling:?}")
             })?;
         }
-        if ended {
+        if has_ended {
             self.check(Property::AcknowledgedIsDurable, lagging.is_none(), || {
                 format!("{transaction} was ended before {lagging:?} had committed")
             })?;
@@ -191,48 +194,50 @@ impl TwoPhaseInvariants {
         Ok(())
     }
 
-    fn resource_told(
+    fn check_resource_outcome(
         &mut self,
         node: NodeId,
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
-        let history = self.of(transaction);
-        if history.by_hand.contains(&node) {
+        let history = self.history_of(transaction);
+        if history.heuristic.contains(&node) {
             return Ok(());
         }
-        let before = *history.told.entry(node).or_insert(outcome);
-        let known = history.outcome();
-        let stands = match outcome {
-            Outcome::Commit => known == Some(Outcome::Commit),
-            Outcome::Abort => known != Some(Outcome::Commit),
+        let before = *history.reported.entry(node).or_insert(outcome);
+        let known_outcome = history.outcome();
+        let is_consistent = match outcome {
+            Outcome::Commit => known_outcome == Some(Outcome::Commit),
+            Outcome::Abort => known_outcome != Some(Outcome::Commit),
         };
         self.check(Property::Stability, before == outcome, || {
             format!(
                 "{transaction}: the resource of node {node} was told {before:?}, then {outcome:?}"
             )
         })?;
-        self.check(Property::ToldIsDurable, stands, || {
-            format!("{transaction}: the resource of node {node} was told {outcome:?}, disks say {known:?}")
+        self.check(Property::ToldIsDurable, is_consistent, || {
+            format!("{transaction}: the resource of node {node} was told {outcome:?}, disks say {known_outcome:?}")
         })
     }
 
-    fn client_told(
+    fn check_client_outcome(
         &mut self,
         node: NodeId,
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Violation> {
-        let history = self.of(transaction);
-        let known = history.outcome();
+        let history = self.history_of(transaction);
+        let known_outcome = history.outcome();
         // If no participant voted yes, the commit needs no record.
-        let stands = match outcome {
-            Outcome::Commit => known == Some(Outcome::Commit) || history.prepared.is_empty(),
-            Outcome::Abort => known != Some(Outcome::Commit),
+        let is_consistent = match outcome {
+            Outcome::Commit => {
+                known_outcome == Some(Outcome::Commit) || history.prepared.is_empty()
+            }
+            Outcome::Abort => known_outcome != Some(Outcome::Commit),
         };
-        self.check(Property::ToldIsDurable, stands, || {
+        self.check(Property::ToldIsDurable, is_consistent, || {
             format!(
-                "{transaction}: a client at node {node} was told {outcome:?}, disks say {known:?}"
+                "{transaction}: a client at node {node} was told {outcome:?}, disks say {known_outcome:?}"
             )
         })
     }
@@ -266,9 +271,9 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 return Ok(());
             }
         };
-        let history = self.of(transaction);
+        let history = self.history_of(transaction);
         match record {
-            Record::Collecting { participants, .. } => history.asked.clone_from(participants),
+            Record::Collecting { participants, .. } => history.contacted.clone_from(participants),
             Record::Decided {
                 outcome,
                 participants,
@@ -276,11 +281,11 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
             } => {
                 history.reversed |= history.decided.is_some_and(|before| before != *outcome);
                 history.decided.get_or_insert(*outcome);
-                if history.owing.is_empty() {
-                    history.owing.clone_from(participants);
+                if history.must_acknowledge.is_empty() {
+                    history.must_acknowledge.clone_from(participants);
                 }
             }
-            Record::End { .. } => history.ended = true,
+            Record::End { .. } => history.has_ended = true,
             Record::Prepared { .. } => {
                 history.prepared.insert(node);
             }
@@ -291,7 +296,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 history.aborted.insert(node);
             }
             Record::ByHand { .. } => {
-                history.by_hand.insert(node);
+                history.heuristic.insert(node);
             }
             Record::Damage { .. } | Record::Seen { .. } | Record::Checkpoint { .. } => {}
         }
@@ -306,7 +311,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 vote,
                 boot,
             } => {
-                let history = self.of(*transaction);
+                let history = self.history_of(*transaction);
                 // A no vote binds only its own incarnation. A newer one may be asked and vote
                 // again.
                 let older = history.refused.get(&node).is_some_and(|no| no < boot);
@@ -315,8 +320,8 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 }
                 match vote {
                     Ballot::Yes => {
-                        let holds = history.prepared.contains(&node);
-                        self.check(Property::VoteIsPrepared, holds, || {
+                        let is_valid = history.prepared.contains(&node);
+                        self.check(Property::VoteIsPrepared, is_valid, || {
                             format!(
                                 "{transaction}: node {node} votes yes and is not prepared on disk"
                             )
@@ -341,27 +346,31 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 outcome,
                 ..
             } => {
-                let history = self.of(*transaction);
-                let known = history.outcome();
+                let history = self.history_of(*transaction);
+                let known_outcome = history.outcome();
                 // If every participant has the outcome, the inquiry was stale, and the presumption
                 // that responds to it is harmless.
-                let over = history.lagging().is_none() && !history.owing().is_empty();
-                let holds = match outcome {
-                    Outcome::Commit => known == Some(Outcome::Commit) || over,
-                    Outcome::Abort => known != Some(Outcome::Commit) || over,
+                let is_finished =
+                    history.lagging().is_none() && !history.required_acks().is_empty();
+                let is_valid = match outcome {
+                    Outcome::Commit => known_outcome == Some(Outcome::Commit) || is_finished,
+                    Outcome::Abort => known_outcome != Some(Outcome::Commit) || is_finished,
                 };
-                self.check(Property::DecisionIsDurable, holds, || {
-                    format!("{transaction}: node {node} says {outcome:?}, disks say {known:?}")
+                self.check(Property::DecisionIsDurable, is_valid, || {
+                    format!(
+                        "{transaction}: node {node} says {outcome:?}, disks say {known_outcome:?}"
+                    )
                 })
             }
             Message::Acknowledge { transaction } => {
-                let history = self.of(*transaction);
+                let history = self.history_of(*transaction);
                 let commits = history.decided == Some(Outcome::Commit);
-                let holds = history.committed.contains(&node) || history.by_hand.contains(&node);
+                let is_valid =
+                    history.committed.contains(&node) || history.heuristic.contains(&node);
                 if !commits {
                     return Ok(());
                 }
-                self.check(Property::AcknowledgedIsDurable, holds, || {
+                self.check(Property::AcknowledgedIsDurable, is_valid, || {
                     format!("{transaction}: node {node} acknowledges a commit that its disk does not hold")
                 })
             }
@@ -378,14 +387,16 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
             Event::Commit { transaction, .. } => {
-                self.resource_told(node, *transaction, Outcome::Commit)
+                self.check_resource_outcome(node, *transaction, Outcome::Commit)
             }
-            Event::Abort { transaction } => self.resource_told(node, *transaction, Outcome::Abort),
+            Event::Abort { transaction } => {
+                self.check_resource_outcome(node, *transaction, Outcome::Abort)
+            }
             Event::Ended {
                 transaction,
                 outcome,
                 ..
-            } => self.client_told(node, *transaction, *outcome),
+            } => self.check_client_outcome(node, *transaction, *outcome),
             Event::Started { .. }
             | Event::Prepare { .. }
             | Event::Restore { .. }
@@ -406,6 +417,6 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

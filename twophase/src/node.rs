@@ -55,9 +55,9 @@ impl Protocol for TwoPhase {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let forgets_boot = planted!(config, IdReused);
-        let named = if forgets_boot { Boot(1) } else { boot };
+        let id_boot = if forgets_boot { Boot(1) } else { boot };
         let mut node = Self {
-            coordinator: Coordinator::new(config.node(), named),
+            coordinator: Coordinator::new(config.node(), id_boot),
             participant: Participant::default(),
             local: VecDeque::new(),
             boots: BTreeMap::from([(config.node(), boot)]),
@@ -70,7 +70,7 @@ impl Protocol for TwoPhase {
             RecoverError::check_boot(boot, lsn, record.boot_of(node.config.node()))?;
             node.replay(lsn, record);
         }
-        node.participant.find_doubts();
+        node.participant.rebuild_in_doubt();
         Ok(node)
     }
 
@@ -78,8 +78,8 @@ impl Protocol for TwoPhase {
         *self.now = now;
         match input {
             Input::Start => {
-                self.participant.found_in_doubt(now);
-                self.coordinator.found_unconfirmed(now);
+                self.participant.mark_in_doubt(now);
+                self.coordinator.mark_unconfirmed(now);
                 self.start(effects);
             }
             Input::Receive { from, message } => {

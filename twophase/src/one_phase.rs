@@ -4,7 +4,7 @@
 use crate::{
     Message, Record, TwoPhase,
     coordinator::start_of,
-    garbage::At,
+    garbage::OldestRecord,
     message::RESTARTED,
     participant::next_order,
     parts::{Part, State},
@@ -25,7 +25,7 @@ impl TwoPhase {
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let ended = match self
+        let known_outcome = match self
             .participant
             .parts
             .get(&transaction)
@@ -53,7 +53,7 @@ impl TwoPhase {
                 None
             }
         };
-        if let Some((outcome, reason)) = ended {
+        if let Some((outcome, reason)) = known_outcome {
             self.report_end(transaction, outcome, reason, effects);
         }
     }
@@ -73,11 +73,11 @@ impl TwoPhase {
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
-        let works = |part: &Part| matches!(part.state, State::Working { one_phase: true });
+        let is_working = |part: &Part| matches!(part.state, State::Working { one_phase: true });
         let older = start_of(coordinator, Boot(0))..start_of(coordinator, boot);
         let older = self.participant.parts.range(older);
         let abandoned: Vec<Transaction> = older
-            .filter(|(_, part)| works(part))
+            .filter(|(_, part)| is_working(part))
             .map(|(transaction, _)| *transaction)
             .collect();
         for transaction in abandoned {
@@ -99,7 +99,7 @@ impl TwoPhase {
             Vote::Yes { redo } => {
                 let redo = own(redo);
                 let order = next_order(&mut self.participant.commits);
-                let at = At::new(effects.persist(Record::Committed {
+                let record = OldestRecord::new(effects.persist(Record::Committed {
                     transaction,
                     order,
                     redo: Some(redo.clone()),
@@ -108,9 +108,9 @@ impl TwoPhase {
                     order,
                     one_phase: true,
                     done: false,
-                    at,
+                    at: record,
                 };
-                self.apply_commit(transaction, order, redo, at, effects);
+                self.apply_commit(transaction, order, redo, record, effects);
             }
             Vote::ReadOnly => {
                 part.state = State::ReadOnly;

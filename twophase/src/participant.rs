@@ -2,9 +2,9 @@
 
 use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
-    garbage::At,
+    garbage::OldestRecord,
     message::BUSY,
-    parts::{Doubt, Effect, Part, Participant, State},
+    parts::{Effect, InDoubtState, Part, Participant, State},
     record::{is_read_only, own, read_only},
 };
 use alloc::vec::Vec;
@@ -81,8 +81,8 @@ impl TwoPhase {
         };
         self.participant.parts.insert(transaction, part);
         // The request to the resource depends on no record and does not bind this node.
-        let why = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Prepare { transaction, work }, why);
+        let justification = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Prepare { transaction, work }, justification);
     }
 
     /// Maximum number of transactions that the participant tracks, in flight and retained.
@@ -138,19 +138,19 @@ impl TwoPhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let at = At::new(effects.persist(Record::Prepared {
+        let oldest_record = OldestRecord::new(effects.persist(Record::Prepared {
             transaction,
             presumption: part.presumption,
             participants: part.participants.clone(),
             redo: redo.clone(),
         }));
-        part.state = State::Prepared(Doubt {
+        part.state = State::Prepared(InDoubtState {
             redo,
-            at,
+            record: oldest_record,
             since: self.now,
-            ..Doubt::default()
+            ..InDoubtState::default()
         });
-        self.participant.doubts.insert(transaction);
+        self.participant.in_doubt.insert(transaction);
         self.inquire_later(transaction, 0, effects);
         let coordinator = transaction.coordinator;
         if planted!(self.config, VoteBeforeDisk) && coordinator != self.config.node() {
@@ -192,7 +192,9 @@ impl TwoPhase {
             (State::Prepared(_) | State::Working { one_phase: false }, Outcome::Abort) => {
                 self.abort(transaction, effects);
             }
-            (State::ByHand { .. }, truth) => self.learn_actual_outcome(transaction, truth, effects),
+            (State::ByHand { .. }, actual) => {
+                self.learn_actual_outcome(transaction, actual, effects)
+            }
             // These votes exist only in memory. Log the abort if the coordinator waits for an
             // acknowledgement.
             (State::Refused { .. } | State::ReadOnly, Outcome::Abort) => {
@@ -243,14 +245,16 @@ impl TwoPhase {
         }
         // An earlier incarnation may have prepared the transaction. Its records may have been
         // released since, and the resource may hold a heuristic commit.
-        let asks = presumption.acknowledges(Outcome::Abort) && self.boot > Boot(1);
+        let must_inquire = presumption.acknowledges(Outcome::Abort) && self.boot > Boot(1);
         let part = Part {
             presumption,
             participants: Vec::new(),
-            state: State::Aborted { done: !asks },
+            state: State::Aborted {
+                done: !must_inquire,
+            },
         };
         self.participant.parts.insert(transaction, part);
-        if !asks {
+        if !must_inquire {
             return self.record_abort(transaction, presumption, effects);
         }
         effects.persist(Record::Aborted { transaction });
@@ -289,18 +293,18 @@ impl TwoPhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::Prepared(doubt) = &mut part.state else {
+        let State::Prepared(prepared) = &mut part.state else {
             return;
         };
-        let (redo, at) = (core::mem::take(&mut doubt.redo), doubt.at);
+        let (redo, oldest_record) = (core::mem::take(&mut prepared.redo), prepared.record);
         let order = next_order(&mut self.participant.commits);
         part.state = State::Committed {
             order,
             one_phase: false,
             done: false,
-            at: At::NONE,
+            at: OldestRecord::NONE,
         };
-        self.participant.doubts.remove(&transaction);
+        self.participant.in_doubt.remove(&transaction);
         let forced = part.presumption.acknowledges(Outcome::Commit);
         let record = Record::Committed {
             transaction,
@@ -313,7 +317,7 @@ impl TwoPhase {
             false => effects.persist_lazily(record),
         };
         effects.cancel_timer(Timer::Outcome(transaction));
-        self.apply_commit(transaction, order, redo, at, effects);
+        self.apply_commit(transaction, order, redo, oldest_record, effects);
     }
 
     pub(crate) fn apply_commit(
@@ -321,7 +325,7 @@ impl TwoPhase {
         transaction: Transaction,
         order: u64,
         redo: Bytes,
-        at: At,
+        oldest_record: OldestRecord,
         effects: &mut Effects<Self>,
     ) {
         if is_read_only(&redo) {
@@ -331,8 +335,8 @@ impl TwoPhase {
             transaction,
             redo: redo.clone(),
             done: false,
-            wrong: false,
-            at,
+            is_contradicted: false,
+            record: oldest_record,
         };
         self.participant.redo.insert(order, effect);
         effects.emit(Event::Commit { transaction, redo });
@@ -343,11 +347,11 @@ impl TwoPhase {
             return;
         };
         let (was_prepared, has_read) = match &part.state {
-            State::Prepared(doubt) => (true, is_read_only(&doubt.redo)),
+            State::Prepared(prepared) => (true, is_read_only(&prepared.redo)),
             _ => (false, false),
         };
         part.state = State::Aborted { done: false };
-        self.participant.doubts.remove(&transaction);
+        self.participant.in_doubt.remove(&transaction);
         let record = Record::Aborted { transaction };
         if part.presumption.acknowledges(Outcome::Abort) {
             effects.persist(record);
@@ -365,17 +369,21 @@ impl TwoPhase {
     pub(crate) fn on_done(
         &mut self,
         transaction: Transaction,
-        kept: Kept,
+        durability: Kept,
         effects: &mut Effects<Self>,
     ) {
         self.participant.unconfirmed.remove(&transaction);
         let part = self.participant.parts.get(&transaction);
         let order = match part.map(|part| &part.state) {
             Some(State::Committed { order, .. } | State::ByHand { order, .. }) => Some(*order),
-            _ => self.participant.by_hand.get(&transaction).copied(),
+            _ => self
+                .participant
+                .heuristic_commits
+                .get(&transaction)
+                .copied(),
         };
         if let Some(order) = order {
-            self.participant.effect_done(order, kept);
+            self.participant.effect_done(order, durability);
         }
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
@@ -433,19 +441,19 @@ pub(crate) const fn next_order(commits: &mut u64) -> u64 {
 impl Participant {
     /// Marks the transaction's heuristic commit, if any, as wrong.
     pub(crate) fn contradict(&mut self, transaction: Transaction) {
-        let order = self.by_hand.get(&transaction);
+        let order = self.heuristic_commits.get(&transaction);
         if let Some(effect) = order.and_then(|order| self.redo.get_mut(*order)) {
-            effect.wrong = true;
+            effect.is_contradicted = true;
         }
     }
 
-    pub(crate) fn was_aborted_by_hand(&self, transaction: Transaction) -> bool {
+    pub(crate) fn was_aborted_heuristically(&self, transaction: Transaction) -> bool {
         let damage = self.damage.get(&transaction);
-        let by_hand = match self.parts.get(&transaction).map(|part| &part.state) {
+        let heuristic = match self.parts.get(&transaction).map(|part| &part.state) {
             Some(State::ByHand { outcome, .. }) => Some(*outcome),
-            _ => damage.map(|(by_hand, ..)| *by_hand),
+            _ => damage.map(|(heuristic, ..)| *heuristic),
         };
-        by_hand == Some(Outcome::Abort) || self.seen_aborts.contains(&transaction)
+        heuristic == Some(Outcome::Abort) || self.seen_aborts.contains(&transaction)
     }
 
     /// Clears the damage that an operator has acknowledged. Returns whether there was any.
@@ -458,11 +466,11 @@ impl Participant {
         damage.is_some()
     }
 
-    fn effect_done(&mut self, order: u64, kept: Kept) {
-        match kept {
+    fn effect_done(&mut self, order: u64, durability: Kept) {
+        match durability {
             Kept::Resource => {
                 if let Some(effect) = self.redo.remove(order) {
-                    self.by_hand.remove(&effect.transaction);
+                    self.heuristic_commits.remove(&effect.transaction);
                 }
             }
             Kept::Log => {

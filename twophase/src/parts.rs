@@ -1,6 +1,6 @@
 //! The participant's state: its part in each transaction, and the set of in-doubt transactions.
 
-use crate::{Presumption, garbage::At, record::is_read_only};
+use crate::{Presumption, garbage::OldestRecord, record::is_read_only};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
@@ -20,18 +20,18 @@ pub(crate) struct Participant {
     pub(crate) parts: SequenceMap<Transaction, Part>,
     /// The in-doubt subset of `parts`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
-    pub(crate) doubts: SequenceSet<Transaction>,
+    pub(crate) in_doubt: SequenceSet<Transaction>,
     /// A superset of the coordinators with a transaction that has been inquired about more than
     /// once. It only avoids a search and is not protocol state.
-    pub(crate) asked_again: IgnoredInEq<BTreeSet<NodeId>>,
+    pub(crate) retried_coordinators: IgnoredInEq<BTreeSet<NodeId>>,
     /// Commits that no checkpoint covers, keyed by commit order.
     pub(crate) redo: Redo,
     /// The key in `redo` of each heuristic commit. The transaction's `Part` also has it, but may be
     /// overwritten with the actual outcome and discarded before the resource is done.
-    pub(crate) by_hand: BTreeMap<Transaction, u64>,
+    pub(crate) heuristic_commits: BTreeMap<Transaction, u64>,
     /// The number of commits so far.
     pub(crate) commits: u64,
-    pub(crate) checkpoint: Option<(Bytes, At)>,
+    pub(crate) checkpoint: Option<(Bytes, OldestRecord)>,
     /// A checkpoint that is not logged yet, and the sorted keys in `redo` of the commits that it
     /// covers. It has no effect until it is logged.
     pub(crate) pending_checkpoint: Option<(Bytes, Vec<u64>)>,
@@ -39,14 +39,14 @@ pub(crate) struct Participant {
     pub(crate) oldest_live: BTreeMap<NodeId, Transaction>,
     /// Aborts that other nodes may have relied on while the coordinator was still collecting votes.
     /// Their records must be kept until the coordinator has forgotten the transaction.
-    pub(crate) unilateral_aborts: BTreeMap<Transaction, At>,
+    pub(crate) unilateral_aborts: BTreeMap<Transaction, OldestRecord>,
     /// Aborts logged by an earlier incarnation. The log does not show whether the resource applied
     /// them or holds a heuristic commit instead. After startup, only those whose acknowledgement a
     /// coordinator may still await remain.
     pub(crate) unconfirmed: BTreeSet<Transaction>,
     /// Wrong heuristic decisions that no operator has acknowledged: the heuristic decision, the
     /// actual outcome and the position of the record.
-    pub(crate) damage: BTreeMap<Transaction, (Outcome, Outcome, At)>,
+    pub(crate) damage: BTreeMap<Transaction, (Outcome, Outcome, OldestRecord)>,
     /// Wrong heuristic aborts that an operator has acknowledged. The resource may not have applied
     /// them yet.
     pub(crate) seen_aborts: BTreeSet<Transaction>,
@@ -70,13 +70,13 @@ pub(crate) enum State {
     /// Voted read-only.
     ReadOnly,
     /// Voted yes, and is in doubt.
-    Prepared(Doubt),
+    Prepared(InDoubtState),
     /// An operator made a heuristic decision. The actual outcome is still unknown.
     ByHand {
         outcome: Outcome,
         /// The commit order, if the decision is a commit.
         order: u64,
-        doubt: Doubt,
+        doubt: InDoubtState,
     },
     /// Committed, at position `order` among this node's commits. `done` is true once the resource
     /// has applied it. `at` locates the record of a one-phase decision, which is kept while the
@@ -85,7 +85,7 @@ pub(crate) enum State {
         order: u64,
         one_phase: bool,
         done: bool,
-        at: At,
+        at: OldestRecord,
     },
     /// Aborted, or barred from ever being prepared.
     Aborted { done: bool },
@@ -93,9 +93,9 @@ pub(crate) enum State {
 
 /// The state of a participant in doubt.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Doubt {
+pub(crate) struct InDoubtState {
     pub(crate) redo: Bytes,
-    pub(crate) at: At,
+    pub(crate) record: OldestRecord,
     /// When the transaction became in doubt, on this node's clock.
     pub(crate) since: IgnoredInEq<Time>,
     /// Number of inquiry rounds.
@@ -115,9 +115,9 @@ pub(crate) struct Effect {
     pub(crate) done: bool,
     /// Whether this is a heuristic commit whose actual outcome is abort. The resource has applied
     /// it, but no node may be told that the transaction committed.
-    pub(crate) wrong: bool,
+    pub(crate) is_contradicted: bool,
     /// The oldest record that this commit depends on.
-    pub(crate) at: At,
+    pub(crate) record: OldestRecord,
 }
 
 /// Roughly the log space that a commit's records take in addition to its redo data.
@@ -175,8 +175,11 @@ impl Redo {
 
 impl Part {
     pub(crate) fn boot_of(&self, node: NodeId) -> Boot {
-        let found = self.participants.iter().find(|(named, _)| *named == node);
-        found.map_or(Boot(0), |(_, boot)| *boot)
+        let entry = self
+            .participants
+            .iter()
+            .find(|(participant, _)| *participant == node);
+        entry.map_or(Boot(0), |(_, boot)| *boot)
     }
 
     pub(crate) const fn is_in_doubt(&self) -> bool {
@@ -186,48 +189,55 @@ impl Part {
 
 impl Participant {
     /// Scans all parts for in-doubt transactions.
-    fn search_doubts(&self) -> impl Iterator<Item = &Transaction> {
-        let doubts = self.parts.iter().filter(|(_, part)| part.is_in_doubt());
-        doubts.map(|(transaction, _)| transaction)
+    fn scan_in_doubt(&self) -> impl Iterator<Item = &Transaction> {
+        let in_doubt = self.parts.iter().filter(|(_, part)| part.is_in_doubt());
+        in_doubt.map(|(transaction, _)| transaction)
     }
 
-    /// Rebuilds `doubts` after replay.
-    pub(crate) fn find_doubts(&mut self) {
-        self.doubts = self.search_doubts().copied().collect();
+    /// Rebuilds `in_doubt` after replay.
+    pub(crate) fn rebuild_in_doubt(&mut self) {
+        self.in_doubt = self.scan_in_doubt().copied().collect();
     }
 
-    pub(crate) fn doubts_are_consistent(&self) -> bool {
-        self.search_doubts().eq(self.doubts.iter())
+    pub(crate) fn in_doubt_is_consistent(&self) -> bool {
+        self.scan_in_doubt().eq(self.in_doubt.iter())
     }
 
     /// Marks the recovered in-doubt transactions as in doubt since `now`, the startup time.
-    pub(crate) fn found_in_doubt(&mut self, now: Time) {
+    pub(crate) fn mark_in_doubt(&mut self, now: Time) {
         for part in self.parts.values_mut() {
-            if let State::Prepared(doubt) | State::ByHand { doubt, .. } = &mut part.state {
-                *doubt.since = now;
+            if let State::Prepared(prepared)
+            | State::ByHand {
+                doubt: prepared, ..
+            } = &mut part.state
+            {
+                *prepared.since = now;
             }
         }
     }
 
     /// The parts in doubt.
     pub(crate) fn in_doubt(&self) -> impl Iterator<Item = &Part> + Clone {
-        let doubts = self.doubts.iter();
-        doubts.filter_map(|transaction| self.parts.get(transaction))
+        let in_doubt = self.in_doubt.iter();
+        in_doubt.filter_map(|transaction| self.parts.get(transaction))
     }
 
     pub(crate) fn oldest_in_doubt(&self) -> Option<Time> {
-        let doubts = self.in_doubt().filter_map(|part| match &part.state {
-            State::Prepared(doubt) | State::ByHand { doubt, .. } => Some(*doubt.since),
+        let in_doubt = self.in_doubt().filter_map(|part| match &part.state {
+            State::Prepared(prepared)
+            | State::ByHand {
+                doubt: prepared, ..
+            } => Some(*prepared.since),
             _ => None,
         });
-        doubts.min()
+        in_doubt.min()
     }
 
     /// Summarizes the in-doubt transactions that hold locks. Excludes read-only transactions and
     /// those with a heuristic decision.
     pub(crate) fn unresolved(&self) -> Unresolved {
         let prepared = self.in_doubt().filter_map(|part| match &part.state {
-            State::Prepared(doubt) if !is_read_only(&doubt.redo) => Some(*doubt.since),
+            State::Prepared(prepared) if !is_read_only(&prepared.redo) => Some(*prepared.since),
             _ => None,
         });
         let (count, since) = (prepared.clone().count(), prepared.min());

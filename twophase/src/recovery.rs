@@ -3,9 +3,9 @@
 use crate::{
     Message, Presumption, Record, Timer, TwoPhase,
     config::backoff,
-    coordinator::{Live, Phase},
-    garbage::At,
-    parts::{Doubt, Effect, Part, Participant, State},
+    coordinator::{LiveTransaction, Phase},
+    garbage::OldestRecord,
+    parts::{Effect, InDoubtState, Part, Participant, State},
     record::is_read_only,
 };
 use alloc::vec::Vec;
@@ -55,13 +55,13 @@ impl TwoPhase {
                 }
                 self.participant.contradict(transaction);
                 let aborts = &mut self.participant.unilateral_aborts;
-                aborts.insert(transaction, At::new(lsn));
+                aborts.insert(transaction, OldestRecord::new(lsn));
             }
             Record::ByHand {
                 transaction,
                 outcome,
                 order,
-            } => self.replay_by_hand(transaction, outcome, order),
+            } => self.replay_heuristic(transaction, outcome, order),
             Record::Damage {
                 transaction,
                 by_hand,
@@ -72,7 +72,7 @@ impl TwoPhase {
                         order: 0,
                         one_phase: false,
                         done: true,
-                        at: At::NONE,
+                        at: OldestRecord::NONE,
                     },
                     Outcome::Abort => State::Aborted { done: true },
                 };
@@ -80,7 +80,7 @@ impl TwoPhase {
                     self.participant.contradict(transaction);
                 }
                 self.participant.unconfirmed.remove(&transaction);
-                let damage = (by_hand, truth, At::new(lsn));
+                let damage = (by_hand, truth, OldestRecord::new(lsn));
                 self.participant.damage.insert(transaction, damage);
             }
             Record::Seen { transaction } => {
@@ -91,9 +91,9 @@ impl TwoPhase {
                 let redo = &mut participant.redo;
                 open.sort_unstable();
                 redo.retain(|_, effect| open.binary_search(&effect.transaction).is_ok());
-                let by_hand = &mut participant.by_hand;
-                by_hand.retain(|_, order| redo.contains_key(order));
-                self.participant.checkpoint = Some((state, At::new(lsn)));
+                let heuristic = &mut participant.heuristic_commits;
+                heuristic.retain(|_, order| redo.contains_key(order));
+                self.participant.checkpoint = Some((state, OldestRecord::new(lsn)));
             }
         }
     }
@@ -111,11 +111,11 @@ impl TwoPhase {
             self.coordinator.live.remove(&transaction);
             return;
         }
-        let mut at = At::new(lsn);
+        let mut record_lsn = OldestRecord::new(lsn);
         if let Some(live) = self.coordinator.live.get(&transaction) {
-            at = live.at;
+            record_lsn = live.record;
         }
-        let live = Live {
+        let live = LiveTransaction {
             presumption,
             phase: Phase::Decided {
                 outcome,
@@ -128,7 +128,7 @@ impl TwoPhase {
             token: None,
             inquiries: Vec::new(),
             rounds: 0,
-            at,
+            record: record_lsn,
             since: IgnoredInEq::default(),
         };
         self.coordinator.live.insert(transaction, live);
@@ -156,15 +156,15 @@ impl TwoPhase {
         if self.participant.parts.contains_key(&transaction) {
             return;
         }
-        let doubt = Doubt {
+        let prepared = InDoubtState {
             redo,
-            at: At::new(lsn),
-            ..Doubt::default()
+            record: OldestRecord::new(lsn),
+            ..InDoubtState::default()
         };
         let part = Part {
             presumption,
             participants,
-            state: State::Prepared(doubt),
+            state: State::Prepared(prepared),
         };
         self.participant.parts.insert(transaction, part);
     }
@@ -189,29 +189,31 @@ impl TwoPhase {
             // The damage was already reported and acknowledged.
             self.participant.unconfirmed.remove(&transaction);
         }
-        let (found, one_phase) = match state {
-            Some(State::Prepared(doubt)) => (Some((doubt.redo.clone(), doubt.at)), false),
+        let (prepared_work, one_phase) = match state {
+            Some(State::Prepared(prepared)) => {
+                (Some((prepared.redo.clone(), prepared.record)), false)
+            }
             Some(State::ByHand { .. }) => (None, false),
             // Without a `Prepared` record in the remaining log, treat it as a one-phase decision.
-            _ => (redo.map(|redo| (redo, At::new(lsn))), true),
+            _ => (redo.map(|redo| (redo, OldestRecord::new(lsn))), true),
         };
         if !wrong && !self.participant.damage.contains_key(&transaction) {
             self.part(transaction).state = State::Committed {
                 order,
                 one_phase,
                 done: true,
-                at: At::new(lsn),
+                at: OldestRecord::new(lsn),
             };
         }
-        if let Some((redo, at)) = found
+        if let Some((redo, record_lsn)) = prepared_work
             && !is_read_only(&redo)
         {
             let effect = Effect {
                 transaction,
                 redo,
                 done: false,
-                wrong,
-                at,
+                is_contradicted: wrong,
+                record: record_lsn,
             };
             if !self.participant.redo.contains_key(&order) {
                 self.participant.redo.insert(order, effect);
@@ -219,36 +221,40 @@ impl TwoPhase {
             if rewritten {
                 // A rewritten record may be the last trace of a heuristic commit. If that commit
                 // was wrong, an abort record precedes it.
-                self.participant.by_hand.insert(transaction, order);
+                self.participant
+                    .heuristic_commits
+                    .insert(transaction, order);
             }
         }
     }
 
-    fn replay_by_hand(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
+    fn replay_heuristic(&mut self, transaction: Transaction, outcome: Outcome, order: u64) {
         self.participant.commits = self.participant.commits.max(order);
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::Prepared(doubt) = &mut part.state else {
+        let State::Prepared(prepared) = &mut part.state else {
             return;
         };
-        let doubt = core::mem::take(doubt);
+        let prepared = core::mem::take(prepared);
         // Order 0 means that the resource already holds the commit.
         if outcome == Outcome::Commit && order > 0 {
             let effect = Effect {
                 transaction,
-                redo: doubt.redo.clone(),
+                redo: prepared.redo.clone(),
                 done: false,
-                wrong: false,
-                at: doubt.at,
+                is_contradicted: false,
+                record: prepared.record,
             };
             self.participant.redo.insert(order, effect);
-            self.participant.by_hand.insert(transaction, order);
+            self.participant
+                .heuristic_commits
+                .insert(transaction, order);
         }
         part.state = State::ByHand {
             outcome,
             order,
-            doubt,
+            doubt: prepared,
         };
     }
 }
@@ -258,14 +264,14 @@ impl TwoPhase {
     pub(crate) fn start(&mut self, effects: &mut Effects<Self>) {
         self.rebuild_resource(effects);
         self.repeat_aborts(effects);
-        self.resume_doubts(effects);
+        self.resume_in_doubt(effects);
         self.resume_decisions(effects);
         self.introduce(effects);
-        for (transaction, (by_hand, truth, _)) in &self.participant.damage {
+        for (transaction, (heuristic, actual, _)) in &self.participant.damage {
             effects.emit(Event::Damage {
                 transaction: *transaction,
-                by_hand: *by_hand,
-                truth: *truth,
+                by_hand: *heuristic,
+                truth: *actual,
             });
         }
     }
@@ -297,7 +303,7 @@ impl TwoPhase {
     fn repeat_aborts(&mut self, effects: &mut Effects<Self>) {
         let Participant {
             parts,
-            by_hand,
+            heuristic_commits,
             unconfirmed,
             ..
         } = &mut self.participant;
@@ -311,7 +317,7 @@ impl TwoPhase {
             }
             // Skip heuristic commits made through this protocol, which are tracked as damage.
             if let State::Aborted { done } = &mut part.state
-                && !by_hand.contains_key(transaction)
+                && !heuristic_commits.contains_key(transaction)
             {
                 *done = false;
                 effects.emit(Event::Abort {
@@ -323,20 +329,20 @@ impl TwoPhase {
     }
 
     /// Restores the locks of in-doubt transactions before any request is served, then inquires.
-    fn resume_doubts(&mut self, effects: &mut Effects<Self>) {
-        let doubts: Vec<_> = self.participant.doubts.iter().copied().collect();
-        for transaction in &doubts {
+    fn resume_in_doubt(&mut self, effects: &mut Effects<Self>) {
+        let in_doubt: Vec<_> = self.participant.in_doubt.iter().copied().collect();
+        for transaction in &in_doubt {
             let part = self.participant.parts.get(transaction);
-            if let Some(State::Prepared(doubt)) = part.map(|part| &part.state)
-                && !is_read_only(&doubt.redo)
+            if let Some(State::Prepared(prepared)) = part.map(|part| &part.state)
+                && !is_read_only(&prepared.redo)
             {
                 effects.emit(Event::Recovered {
                     transaction: *transaction,
-                    redo: doubt.redo.clone(),
+                    redo: prepared.redo.clone(),
                 });
             }
         }
-        for transaction in doubts {
+        for transaction in in_doubt {
             self.inquire(transaction, false, effects);
             self.inquire_later(transaction, 0, effects);
         }
@@ -346,7 +352,7 @@ impl TwoPhase {
     fn resume_decisions(&mut self, effects: &mut Effects<Self>) {
         let open: Vec<_> = self.coordinator.live.keys().copied().collect();
         for transaction in open {
-            self.tell(transaction, None, effects);
+            self.send_decision(transaction, None, effects);
             let resend = self.config.options().resend;
             effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend, 0));
         }

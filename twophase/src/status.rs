@@ -9,7 +9,7 @@ use consensus_core::{
 use core::hash;
 
 /// Maximum number of in-doubt transactions listed in the status text.
-const NAMED: usize = 100;
+const LISTED_MAX: usize = 100;
 
 /// A snapshot of one node's state. Counters reset when the node restarts.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,7 +63,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) const fn ended(&mut self, outcome: Outcome) {
+    pub(crate) const fn count_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Commit => self.committed += 1,
             Outcome::Abort => self.aborted += 1,
@@ -86,23 +86,28 @@ impl hash::Hash for Counters {
 impl TwoPhase {
     /// The status as text, which stays short even with thousands of in-doubt transactions.
     pub(crate) fn status_summary(&self) -> String {
-        let (count, status) = (self.participant.doubts.len(), self.build_status(NAMED));
-        match count > NAMED {
+        let (count, status) = (
+            self.participant.in_doubt.len(),
+            self.build_status(LISTED_MAX),
+        );
+        match count > LISTED_MAX {
             true => {
-                format!("{count} transactions are in doubt, of which {NAMED} are named; {status:?}")
+                format!(
+                    "{count} transactions are in doubt, of which {LISTED_MAX} are named; {status:?}"
+                )
             }
             false => format!("{status:?}"),
         }
     }
 
-    /// The status, with at most `named` in-doubt transactions listed.
-    pub(crate) fn build_status(&self, named: usize) -> Status {
-        debug_assert!(self.participant.doubts_are_consistent());
+    /// The status, with at most `list_limit` in-doubt transactions listed.
+    pub(crate) fn build_status(&self, list_limit: usize) -> Status {
+        debug_assert!(self.participant.in_doubt_is_consistent());
         Status {
             node: self.config.node(),
             boot: self.boot,
             live: self.coordinator.live.len(),
-            in_doubt: self.in_doubt(named),
+            in_doubt: self.in_doubt(list_limit),
             oldest_in_doubt: self.participant.oldest_in_doubt(),
             parts: self.participant.parts.len(),
             uncovered: self.participant.redo.len(),

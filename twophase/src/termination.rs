@@ -5,7 +5,7 @@ use crate::{
     Message, Presumption, Record, Timer, TwoPhase,
     config::backoff,
     coordinator::start_of,
-    garbage::At,
+    garbage::OldestRecord,
     participant::next_order,
     parts::{Effect, Part, State},
     record::is_read_only,
@@ -46,18 +46,24 @@ impl TwoPhase {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let (State::Prepared(doubt) | State::ByHand { doubt, .. }) = &mut part.state else {
+        let (State::Prepared(in_doubt)
+        | State::ByHand {
+            doubt: in_doubt, ..
+        }) = &mut part.state
+        else {
             return;
         };
         // Restart the count while the coordinator is collecting votes: the other participants
         // cannot know more.
-        doubt.rounds = match core::mem::take(&mut doubt.collecting) {
+        in_doubt.rounds = match core::mem::take(&mut in_doubt.collecting) {
             true => 1,
-            false => doubt.rounds.saturating_add(1),
+            false => in_doubt.rounds.saturating_add(1),
         };
-        let (rounds, has_read) = (doubt.rounds, is_read_only(&doubt.redo));
+        let (rounds, has_read) = (in_doubt.rounds, is_read_only(&in_doubt.redo));
         if rounds > 1 {
-            self.participant.asked_again.insert(transaction.coordinator);
+            self.participant
+                .retried_coordinators
+                .insert(transaction.coordinator);
         }
         if planted!(self.config, InDoubtTimesOut)
             && rounds > 1
@@ -85,11 +91,11 @@ impl TwoPhase {
     }
 
     fn oldest_in_doubt(&self, coordinator: NodeId) -> Option<Transaction> {
-        let mut later = self
+        let mut candidates = self
             .participant
-            .doubts
+            .in_doubt
             .range(start_of(coordinator, Boot(0))..);
-        later
+        candidates
             .next()
             .copied()
             .filter(|t| t.coordinator == coordinator)
@@ -99,7 +105,7 @@ impl TwoPhase {
     /// other in-doubt transactions are waiting on its response.
     pub(crate) fn resolves_probe(&self, transaction: Transaction) -> bool {
         let coordinator = transaction.coordinator;
-        self.participant.asked_again.contains(&coordinator)
+        self.participant.retried_coordinators.contains(&coordinator)
             && self.oldest_in_doubt(coordinator) == Some(transaction)
     }
 
@@ -111,11 +117,11 @@ impl TwoPhase {
         }
     }
 
-    /// Sends `Inquire` to the coordinator and, if `everybody` is set, to all other participants.
+    /// Sends `Inquire` to the coordinator and, if `asks_peers` is set, to all other participants.
     pub(crate) fn inquire(
         &mut self,
         transaction: Transaction,
-        everybody: bool,
+        asks_peers: bool,
         effects: &mut Effects<Self>,
     ) {
         let Some(part) = self.participant.parts.get(&transaction) else {
@@ -123,10 +129,10 @@ impl TwoPhase {
         };
         let (me, coordinator) = (self.config.node(), transaction.coordinator);
         let presumption = part.presumption;
-        let mut asked: Vec<(NodeId, Boot)> = part.participants.clone();
-        asked.retain(|(node, _)| everybody && *node != me && *node != coordinator);
-        asked.insert(0, (coordinator, part.boot_of(coordinator)));
-        for (node, boot) in asked {
+        let mut participants: Vec<(NodeId, Boot)> = part.participants.clone();
+        participants.retain(|(node, _)| asks_peers && *node != me && *node != coordinator);
+        participants.insert(0, (coordinator, part.boot_of(coordinator)));
+        for (node, boot) in participants {
             let message = Message::Inquire {
                 transaction,
                 presumption,
@@ -146,9 +152,9 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         let older = start_of(coordinator, Boot(0))..start_of(coordinator, boot);
-        let older = self.participant.doubts.range(older);
-        let doubts: Vec<Transaction> = older.copied().collect();
-        for transaction in doubts {
+        let older = self.participant.in_doubt.range(older);
+        let in_doubt: Vec<Transaction> = older.copied().collect();
+        for transaction in in_doubt {
             self.inquire(transaction, false, effects);
         }
     }
@@ -159,19 +165,26 @@ impl TwoPhase {
     pub(crate) fn inquire_again(&mut self, coordinator: NodeId, effects: &mut Effects<Self>) {
         // After an outage, the coordinator sends one `Greet` per waiting transaction. Only the
         // first needs to reset the backoff.
-        if !self.participant.asked_again.remove(&coordinator) {
+        if !self.participant.retried_coordinators.remove(&coordinator) {
             return;
         }
-        let doubts = self.participant.doubts.iter().copied();
-        let doubts: Vec<Transaction> = doubts.filter(|t| t.coordinator == coordinator).collect();
-        for transaction in doubts {
+        let in_doubt = self.participant.in_doubt.iter().copied();
+        let in_doubt: Vec<Transaction> =
+            in_doubt.filter(|t| t.coordinator == coordinator).collect();
+        for transaction in in_doubt {
             let part = self.participant.parts.get_mut(&transaction);
             let state = part.map(|part| &mut part.state);
-            let Some(State::Prepared(doubt) | State::ByHand { doubt, .. }) = state else {
+            let Some(
+                State::Prepared(in_doubt)
+                | State::ByHand {
+                    doubt: in_doubt, ..
+                },
+            ) = state
+            else {
                 continue;
             };
-            if doubt.rounds > 1 {
-                doubt.rounds = 1;
+            if in_doubt.rounds > 1 {
+                in_doubt.rounds = 1;
                 self.inquire(transaction, false, effects);
                 self.inquire_later(transaction, 1, effects);
             }
@@ -248,8 +261,10 @@ impl TwoPhase {
             state: State::Aborted { done },
         };
         self.participant.parts.insert(transaction, part);
-        let at = At::new(effects.persist(Record::Aborted { transaction }));
-        self.participant.unilateral_aborts.insert(transaction, at);
+        let record = OldestRecord::new(effects.persist(Record::Aborted { transaction }));
+        self.participant
+            .unilateral_aborts
+            .insert(transaction, record);
         if !done {
             effects.emit(Event::Abort { transaction });
         }
@@ -257,13 +272,17 @@ impl TwoPhase {
 
     pub(crate) fn on_undecided(&mut self, from: NodeId, transaction: Transaction) {
         let part = self.participant.parts.get_mut(&transaction);
-        if let Some(State::Prepared(doubt) | State::ByHand { doubt, .. }) =
-            part.map(|part| &mut part.state)
+        if let Some(
+            State::Prepared(in_doubt)
+            | State::ByHand {
+                doubt: in_doubt, ..
+            },
+        ) = part.map(|part| &mut part.state)
         {
             if from == transaction.coordinator {
-                doubt.collecting = true;
-            } else if !doubt.undecided.contains(&from) && self.config.members().contains(from) {
-                doubt.undecided.push(from);
+                in_doubt.collecting = true;
+            } else if !in_doubt.undecided.contains(&from) && self.config.members().contains(from) {
+                in_doubt.undecided.push(from);
             }
         }
     }
@@ -275,21 +294,25 @@ impl TwoPhase {
         let Some(part) = self.participant.parts.get(&transaction) else {
             return nodes;
         };
-        let (State::Prepared(doubt) | State::ByHand { doubt, .. }) = &part.state else {
+        let (State::Prepared(in_doubt)
+        | State::ByHand {
+            doubt: in_doubt, ..
+        }) = &part.state
+        else {
             return nodes;
         };
         let me = self.config.node();
         let others = part.participants.iter().map(|(node, _)| *node);
         nodes.extend(others.filter(|node| {
-            *node != me && *node != transaction.coordinator && !doubt.undecided.contains(node)
+            *node != me && *node != transaction.coordinator && !in_doubt.undecided.contains(node)
         }));
         nodes
     }
 
-    /// The first `most` in-doubt transactions, each with the nodes that could resolve it.
-    pub(crate) fn in_doubt(&self, most: usize) -> Vec<(Transaction, Vec<NodeId>)> {
-        let doubts = self.participant.doubts.iter().take(most);
-        doubts
+    /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
+    pub(crate) fn in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
+        let in_doubt = self.participant.in_doubt.iter().take(limit);
+        in_doubt
             .map(|transaction| (*transaction, self.waiting_for(*transaction)))
             .collect()
     }
@@ -321,11 +344,11 @@ impl TwoPhase {
             return;
         };
         // Only an in-doubt transaction can be decided heuristically.
-        let State::Prepared(doubt) = &mut part.state else {
+        let State::Prepared(in_doubt) = &mut part.state else {
             return;
         };
-        let (redo, doubt) = (doubt.redo.clone(), core::mem::take(doubt));
-        let prepared = doubt.at;
+        let (redo, in_doubt) = (in_doubt.redo.clone(), core::mem::take(in_doubt));
+        let prepared = in_doubt.record;
         let has_read = is_read_only(&redo);
         let order = match outcome {
             Outcome::Commit if !has_read => next_order(&mut self.participant.commits),
@@ -334,7 +357,7 @@ impl TwoPhase {
         part.state = State::ByHand {
             outcome,
             order,
-            doubt,
+            doubt: in_doubt,
         };
         effects.persist(Record::ByHand {
             transaction,
@@ -349,11 +372,13 @@ impl TwoPhase {
                     transaction,
                     redo: redo.clone(),
                     done: false,
-                    wrong: false,
-                    at: prepared,
+                    is_contradicted: false,
+                    record: prepared,
                 };
                 self.participant.redo.insert(order, effect);
-                self.participant.by_hand.insert(transaction, order);
+                self.participant
+                    .heuristic_commits
+                    .insert(transaction, order);
                 effects.emit(Event::Commit { transaction, redo });
             }
             Outcome::Abort => effects.emit(Event::Abort { transaction }),
@@ -365,7 +390,7 @@ impl TwoPhase {
     pub(crate) fn learn_actual_outcome(
         &mut self,
         transaction: Transaction,
-        truth: Outcome,
+        actual: Outcome,
         effects: &mut Effects<Self>,
     ) {
         let Some(part) = self.participant.parts.get_mut(&transaction) else {
@@ -375,22 +400,22 @@ impl TwoPhase {
             return;
         };
         let presumption = part.presumption;
-        part.state = match truth {
+        part.state = match actual {
             Outcome::Commit => State::Committed {
                 order,
                 one_phase: false,
                 done: true,
-                at: At::NONE,
+                at: OldestRecord::NONE,
             },
             Outcome::Abort => State::Aborted { done: true },
         };
-        self.participant.doubts.remove(&transaction);
+        self.participant.in_doubt.remove(&transaction);
         effects.cancel_timer(Timer::Outcome(transaction));
-        if truth == Outcome::Abort {
+        if actual == Outcome::Abort {
             self.participant.contradict(transaction);
         }
-        if outcome == truth {
-            let record = match truth {
+        if outcome == actual {
+            let record = match actual {
                 Outcome::Commit => Record::Committed {
                     transaction,
                     order,
@@ -400,21 +425,21 @@ impl TwoPhase {
             };
             effects.persist(record);
         } else {
-            let at = At::new(effects.persist(Record::Damage {
+            let record = OldestRecord::new(effects.persist(Record::Damage {
                 transaction,
                 by_hand: outcome,
-                truth,
+                truth: actual,
             }));
             self.participant
                 .damage
-                .insert(transaction, (outcome, truth, at));
+                .insert(transaction, (outcome, actual, record));
             effects.emit(Event::Damage {
                 transaction,
                 by_hand: outcome,
-                truth,
+                truth: actual,
             });
         }
-        self.acknowledge(transaction, truth, presumption, effects);
+        self.acknowledge(transaction, actual, presumption, effects);
         self.drop_past(transaction);
     }
 
@@ -438,7 +463,7 @@ impl TwoPhase {
                     effects.emit(Event::Abort { transaction });
                 }
                 // The resource has not applied a heuristic abort yet.
-                (Some(_), None) if self.participant.was_aborted_by_hand(transaction) => {
+                (Some(_), None) if self.participant.was_aborted_heuristically(transaction) => {
                     effects.emit(Event::Abort { transaction });
                 }
                 // The resource applied the commit and then lost it, because a lagging standby took

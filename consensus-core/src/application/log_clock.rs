@@ -119,9 +119,9 @@ mod tests {
             ciborium::into_writer(value, &mut bytes).expect("memory takes it");
             ciborium::from_reader(bytes.as_slice()).expect("it was written just now")
         }
-        let tick = |led| Tick {
+        let tick = |leader_time| Tick {
             epoch: Epoch::of_term(3),
-            led,
+            led: leader_time,
         };
         let mut clock = LogClock::default();
         clock.hear(tick(5));
@@ -130,11 +130,14 @@ mod tests {
         assert_eq!(written(&clock), clock);
     }
 
-    fn hear(ticks: &[(u64, u64)]) -> Duration {
+    fn time_after(ticks: &[(u64, u64)]) -> Duration {
         let mut clock = LogClock::default();
-        for (term, led) in ticks {
-            let (epoch, led) = (Epoch::of_term(*term), *led);
-            clock.hear(Tick { epoch, led });
+        for (term, leader_time) in ticks {
+            let (epoch, leader_time) = (Epoch::of_term(*term), *leader_time);
+            clock.hear(Tick {
+                epoch,
+                led: leader_time,
+            });
         }
         clock.now()
     }
@@ -142,29 +145,35 @@ mod tests {
     #[test]
     fn duplicate_or_reordered_tick_counts_once() {
         let ms = Duration::from_millis;
-        assert_eq!(hear(&[(1, 0), (1, 5), (1, 5), (1, 3), (1, 9)]), ms(9));
+        assert_eq!(time_after(&[(1, 0), (1, 5), (1, 5), (1, 3), (1, 9)]), ms(9));
     }
 
     /// A leader was paused, another node took over, and the first leader's tick arrives late.
     #[test]
     fn two_leaders_never_count_the_same_time() {
         let ms = Duration::from_millis;
-        assert_eq!(hear(&[(1, 0), (1, 10), (2, 0), (1, 90), (2, 70)]), ms(80));
-        assert_eq!(hear(&[(1, 0), (2, 100), (2, 130)]), ms(30));
+        assert_eq!(
+            time_after(&[(1, 0), (1, 10), (2, 0), (1, 90), (2, 70)]),
+            ms(80)
+        );
+        assert_eq!(time_after(&[(1, 0), (2, 100), (2, 130)]), ms(30));
     }
 
     #[test]
     fn no_tick_moves_the_clock_beyond_its_end() {
         let ticks = [(1, 0), (1, u64::MAX), (2, 0), (2, u64::MAX)];
-        assert_eq!(hear(&ticks), Duration::from_millis(u64::MAX));
+        assert_eq!(time_after(&ticks), Duration::from_millis(u64::MAX));
     }
 
     #[test]
     fn a_clock_survives_a_snapshot() {
         let mut clock = LogClock::default();
-        for (term, led) in [(3, 0), (3, 70), (u64::MAX, 2)] {
+        for (term, leader_time) in [(3, 0), (3, 70), (u64::MAX, 2)] {
             let epoch = Epoch::of_term(term);
-            clock.hear(Tick { epoch, led });
+            clock.hear(Tick {
+                epoch,
+                led: leader_time,
+            });
         }
         let mut bytes = Vec::new();
         clock.put(&mut bytes);

@@ -270,26 +270,26 @@ pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedErro
 ///
 /// # Errors
 /// [`TypedError::Refused`], [`TypedError::ReplyLost`], [`TypedError::Read`].
-pub fn reply<T: IndexedApplication>(answer: &[u8]) -> Result<T::Reply, TypedError> {
-    let text = |why| String::from_utf8_lossy(why).into_owned();
-    match answer.split_first() {
+pub fn reply<T: IndexedApplication>(response: &[u8]) -> Result<T::Reply, TypedError> {
+    let text = |reason| String::from_utf8_lossy(reason).into_owned();
+    match response.split_first() {
         Some((&REPLY, reply)) => match read(reply) {
-            Err(TypedError::Read(why)) => Err(TypedError::Read(format!(
-                "{why}; if this is the reply to a command, the command was applied: do not resend it"
+            Err(TypedError::Read(reason)) => Err(TypedError::Read(format!(
+                "{reason}; if this is the reply to a command, the command was applied: do not resend it"
             ))),
             reply => reply,
         },
-        Some((&REFUSED, why)) => Err(TypedError::Refused(text(why))),
-        Some((&REPLY_LOST, why)) => Err(TypedError::ReplyLost(text(why))),
+        Some((&REFUSED, reason)) => Err(TypedError::Refused(text(reason))),
+        Some((&REPLY_LOST, reason)) => Err(TypedError::ReplyLost(text(reason))),
         _ => Err(TypedError::Read("not a response of a typed service".into())),
     }
 }
 
-fn answer(reply: Result<impl Serialize, TypedError>) -> Vec<u8> {
-    let failure = |first, why: &TypedError| [&[first], why.to_string().as_bytes()].concat();
+fn encode_reply(reply: Result<impl Serialize, TypedError>) -> Vec<u8> {
+    let failure = |first, error: &TypedError| [&[first], error.to_string().as_bytes()].concat();
     match reply {
-        Ok(reply) => write(REPLY, &reply).unwrap_or_else(|why| failure(REPLY_LOST, &why)),
-        Err(why) => failure(REFUSED, &why),
+        Ok(reply) => write(REPLY, &reply).unwrap_or_else(|error| failure(REPLY_LOST, &error)),
+        Err(error) => failure(REFUSED, &error),
     }
 }
 
@@ -299,7 +299,7 @@ where
 {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         let command = command.strip_prefix(&[COMMAND]).unwrap_or_default();
-        answer(read(command).map(|command| self.0.apply_at(index, command))).into()
+        encode_reply(read(command).map(|command| self.0.apply_at(index, command))).into()
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
@@ -308,7 +308,7 @@ where
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
         let query = query.strip_prefix(&[QUERY]).unwrap_or_default();
-        answer(read(query).map(|query| self.0.read_at(applied, query))).into()
+        encode_reply(read(query).map(|query| self.0.read_at(applied, query))).into()
     }
 
     fn checksum(&self) -> Option<Checksum> {
@@ -388,15 +388,15 @@ struct Chunks<I> {
 }
 
 impl<I: Iterator<Item = Bytes>> Read for Chunks<I> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, query: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
             match self.chunks.next() {
                 Some(chunk) => self.chunk = chunk,
                 None => return Ok(0),
             }
         }
-        let count = into.len().min(self.chunk.len());
-        self.chunk.copy_to_slice(&mut into[..count]);
+        let count = query.len().min(self.chunk.len());
+        self.chunk.copy_to_slice(&mut query[..count]);
         Ok(count)
     }
 }
@@ -437,13 +437,13 @@ mod tests {
             let value = vec![number; 10_000];
             let body = command::<Store>(&(number, "a".into(), value)).unwrap();
             assert!(!replica.is_read(&body));
-            let answer = replica.apply(Index(1), &body);
-            assert_eq!(reply::<Store>(&answer), Ok(None));
+            let response = replica.apply(Index(1), &body);
+            assert_eq!(reply::<Store>(&response), Ok(None));
         }
         let body = query::<Store>(&(7, "a".into())).unwrap();
         assert!(replica.is_read(&body));
-        let answer = StateMachine::read(&replica, Index(1), &body);
-        assert_eq!(reply::<Store>(&answer), Ok(Some(vec![7; 10_000])));
+        let response = StateMachine::read(&replica, Index(1), &body);
+        assert_eq!(reply::<Store>(&response), Ok(Some(vec![7; 10_000])));
 
         let mut restored = Typed(Store::default());
         assert!(replica.snapshot().count() > 2, "it goes in pieces");
@@ -470,8 +470,8 @@ mod tests {
     fn undecodable_command_changes_nothing_and_is_rejected_with_a_reason() {
         let mut replica = Typed(Store::default());
         for body in [&b""[..], b"\0", b"\0nonsense", b"\x07"] {
-            let answer = replica.apply(Index(1), body);
-            let error = reply::<Store>(&answer).unwrap_err();
+            let response = replica.apply(Index(1), body);
+            let error = reply::<Store>(&response).unwrap_err();
             assert!(matches!(error, TypedError::Refused(_)), "{error}");
         }
         assert_eq!(replica.0, Store::default());
@@ -504,8 +504,8 @@ mod tests {
             type Query = ();
             type Reply = Unwritable;
 
-            fn apply(&mut self, more: u8) -> Unwritable {
-                self.0 += more;
+            fn apply(&mut self, increment: u8) -> Unwritable {
+                self.0 += increment;
                 Unwritable
             }
 
@@ -515,12 +515,12 @@ mod tests {
         }
 
         let mut replica = Typed(Count(1));
-        let answer = replica.apply(Index(1), &command::<Count>(&2).unwrap());
+        let response = replica.apply(Index(1), &command::<Count>(&2).unwrap());
         assert_eq!(replica.0.0, 3);
-        let Err(TypedError::ReplyLost(why)) = reply::<Count>(&answer) else {
-            panic!("{answer:?}");
+        let Err(TypedError::ReplyLost(reason)) = reply::<Count>(&response) else {
+            panic!("{response:?}");
         };
-        assert!(why.contains("no such date"), "{why}");
+        assert!(reason.contains("no such date"), "{reason}");
     }
 
     /// A client of an older version during an upgrade. If it took the error for a failure, it would
@@ -547,11 +547,11 @@ mod tests {
 
         let mut replica = Typed(Later(Store::default()));
         let body = command::<Store>(&(7, "a".into(), vec![7])).unwrap();
-        let answer = replica.apply(Index(1), &body);
+        let response = replica.apply(Index(1), &body);
         assert_eq!(replica.0.0.words.len(), 1);
-        let why = reply::<Store>(&answer).unwrap_err();
-        assert!(matches!(why, TypedError::Read(_)), "{why}");
-        assert!(why.to_string().contains("was applied"), "{why}");
+        let error = reply::<Store>(&response).unwrap_err();
+        assert!(matches!(error, TypedError::Read(_)), "{error}");
+        assert!(error.to_string().contains("was applied"), "{error}");
     }
 
     /// If such a snapshot were stored, it would replace the log and no node could restart.
@@ -585,8 +585,11 @@ mod tests {
         assert_eq!(restored.restore(to(120)), Ok(()));
         let mut deep = to(80);
         let written = std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| deep.next()));
-        let why = *written.unwrap_err().downcast::<String>().unwrap();
-        assert!(why.contains("could not be restored"), "{why}");
+        let panic_message = *written.unwrap_err().downcast::<String>().unwrap();
+        assert!(
+            panic_message.contains("could not be restored"),
+            "{panic_message}"
+        );
     }
 
     /// The module documentation warns of this and names the remedy.

@@ -42,9 +42,9 @@ pub enum Verdict {
 #[derive(Clone, Debug)]
 struct Claim {
     age: Age,
-    wanted: Vec<u64>,
-    /// The length of the prefix of `wanted` that the transaction holds.
-    held: usize,
+    accounts: Vec<u64>,
+    /// The length of the prefix of `accounts` that the transaction holds.
+    held_count: usize,
 }
 
 /// The lock table: which transaction holds which lock, and which transactions wait.
@@ -100,8 +100,8 @@ impl Locks {
             transaction,
             Claim {
                 age,
-                wanted: accounts,
-                held,
+                accounts,
+                held_count: held,
             },
         );
         if is_granted {
@@ -120,13 +120,13 @@ impl Locks {
         for account in &accounts {
             self.holders.insert(*account, transaction);
         }
-        let held = accounts.len();
+        let held_count = accounts.len();
         self.claims.insert(
             transaction,
             Claim {
                 age: (age, transaction),
-                wanted: accounts,
-                held,
+                accounts,
+                held_count,
             },
         );
     }
@@ -162,7 +162,7 @@ impl Locks {
             return;
         };
         self.waiting.remove(&claim.age);
-        for account in &claim.wanted[..claim.held] {
+        for account in &claim.accounts[..claim.held_count] {
             self.holders.remove(account);
         }
     }
@@ -194,7 +194,7 @@ impl Locks {
             let Some(claim) = self.claims.get_mut(&transaction) else {
                 return;
             };
-            let Some(account) = claim.wanted.get(claim.held).copied() else {
+            let Some(account) = claim.accounts.get(claim.held_count).copied() else {
                 let age = claim.age;
                 if self.waiting.remove(&age) {
                     verdicts.push(Verdict::Granted(transaction));
@@ -202,7 +202,7 @@ impl Locks {
                 return;
             };
             let Some(holder) = self.holders.get(&account).copied() else {
-                claim.held += 1;
+                claim.held_count += 1;
                 self.holders.insert(account, transaction);
                 continue;
             };
@@ -236,8 +236,11 @@ impl Locks {
             // Only older transactions wait for younger ones, so no cycle can form on any nodes.
             LockPolicy::WaitDie | LockPolicy::WoundWait if age < other => false,
             LockPolicy::NoWait | LockPolicy::WaitDie | LockPolicy::WoundWait => {
-                let held = self.claims.get(&transaction).map_or(0, |claim| claim.held);
-                self.freed |= held > 0;
+                let held_count = self
+                    .claims
+                    .get(&transaction)
+                    .map_or(0, |claim| claim.held_count);
+                self.freed |= held_count > 0;
                 self.drop_claim(transaction);
                 verdicts.push(Verdict::Refused(transaction));
                 false
@@ -309,11 +312,11 @@ mod tests {
     #[test]
     fn thousands_may_be_rejected_in_a_row() {
         let (mut locks, mut verdicts) = table(LockPolicy::WaitDie);
-        let (wanted, waiting) = (u64::MAX, 10_000);
-        locks.acquire(t(waiting), waiting, vec![wanted], &mut verdicts);
+        let (hot_account, waiting) = (u64::MAX, 10_000);
+        locks.acquire(t(waiting), waiting, vec![hot_account], &mut verdicts);
         for n in (0..waiting).rev() {
             // Each waiter holds a lock of its own, so that every rejection frees one.
-            locks.acquire(t(n), n, vec![n, wanted], &mut verdicts);
+            locks.acquire(t(n), n, vec![n, hot_account], &mut verdicts);
         }
         locks.release(t(waiting), &mut verdicts);
         assert_eq!(verdicts.len() as u64, 1 + waiting);

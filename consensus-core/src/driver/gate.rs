@@ -26,8 +26,8 @@ pub trait Outlet<M, E> {
     /// Sends `message` to `to` without having waited for the disk. Override this to trace the
     /// reason; the default calls [`message`](Self::message).
     #[inline]
-    fn early_message(&mut self, to: NodeId, message: M, why: Early) {
-        let _ = why;
+    fn early_message(&mut self, to: NodeId, message: M, justification: Early) {
+        let _ = justification;
         self.message(to, message);
     }
     /// Delivers `event` to the application.
@@ -98,8 +98,8 @@ impl Gate {
             self.durable, effects.durable,
             "gate and effects belong together"
         );
-        hot_vec::each(&mut effects.early, |(to, message, why)| {
-            outlet.early_message(to, message, why)
+        hot_vec::drain_each(&mut effects.early, |(to, message, justification)| {
+            outlet.early_message(to, message, justification)
         });
         if effects.forced <= self.durable {
             // Every forced record is durable, so `open` has already delivered all earlier batches
@@ -108,10 +108,10 @@ impl Gate {
                 self.marks.is_empty(),
                 "held output remains although all forced records are durable"
             );
-            hot_vec::each(&mut effects.held, |(to, message)| {
+            hot_vec::drain_each(&mut effects.held, |(to, message)| {
                 outlet.message(to, message)
             });
-            hot_vec::each(&mut effects.events, |event| outlet.event(event));
+            hot_vec::drain_each(&mut effects.events, |event| outlet.event(event));
             effects.events_early = 0;
         } else {
             self.hold(effects, outlet);
@@ -214,10 +214,10 @@ impl Gate {
         }
         let Some(end) = end else { return };
         if self.marks.is_empty() {
-            hot_vec::each(&mut effects.held, |(to, message)| {
+            hot_vec::drain_each(&mut effects.held, |(to, message)| {
                 outlet.message(to, message)
             });
-            hot_vec::each(&mut effects.events, |event| outlet.event(event));
+            hot_vec::drain_each(&mut effects.events, |event| outlet.event(event));
         } else {
             effects
                 .held

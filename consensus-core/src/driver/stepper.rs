@@ -65,10 +65,10 @@ impl<P: Protocol> Stepper<P> {
         inputs: impl IntoIterator<Item = Input<P>>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
-        for (place, input) in inputs.into_iter().enumerate() {
+        for (position, input) in inputs.into_iter().enumerate() {
             if let Input::Durable(lsn) = &input {
                 assert!(
-                    place == 0,
+                    position == 0,
                     "Input::Durable must be the first input of a batch"
                 );
                 self.gate.open(*lsn, &mut self.effects, outlet);

@@ -141,9 +141,9 @@ impl<T> Default for Timers<T> {
 }
 
 impl<T: Copy + Ord> Timers<T> {
-    /// Sets `timer` to fire at `moment`, replacing any previous deadline.
-    pub fn set(&mut self, timer: T, moment: Time) {
-        self.queue.set(timer, moment);
+    /// Sets `timer` to fire at `deadline`, replacing any previous deadline.
+    pub fn set(&mut self, timer: T, deadline: Time) {
+        self.queue.set(timer, deadline);
     }
 
     /// Cancels `timer`.
@@ -169,7 +169,7 @@ impl<T: Copy + Ord> Timers<T> {
             .queue
             .deadlines
             .entries()
-            .map(|(timer, moment)| (moment, timer));
+            .map(|(timer, deadline)| (deadline, timer));
         let mut pending: Vec<_> = pending.collect();
         pending.sort_unstable();
         pending.into_iter()

@@ -297,7 +297,7 @@ pub struct FaultSpec {
 #[non_exhaustive]
 pub enum FaultError {
     /// The first word is not a fault kind.
-    #[error("`{0}` is not a kind of fault; choose from {known}", known = known())]
+    #[error("`{0}` is not a kind of fault; choose from {known}", known = known_kinds())]
     UnknownKind(String),
     /// The target is neither a node ID nor a role.
     #[error(
@@ -326,7 +326,7 @@ pub enum FaultError {
     Rate(String),
 }
 
-fn known() -> String {
+fn known_kinds() -> String {
     let words: Vec<_> = FaultKind::ALL.iter().map(|kind| kind.word()).collect();
     words.join(", ")
 }
@@ -476,23 +476,23 @@ mod tests {
 
     #[test]
     fn unknown_word_is_rejected_with_the_valid_ones() {
-        let says = |text: &str, part: &str| {
+        let assert_error = |text: &str, part: &str| {
             let error = text.parse::<FaultSpec>().expect_err(text).to_string();
             assert!(error.contains(part), "{text}: {error}");
         };
-        says("explode:2", "choose from drop, dup");
-        says("kill:0@3s", "`0` is not a target");
-        says("kill@3s", "write `kill:leader@3s`");
-        says("kill:leader@3", "`3` is not a duration");
-        says("kill:leader@3d", "`3d` is not a duration");
-        says("cut:1", "write `cut:1-2`");
-        says("cut:2-2", "write `cut:1-2`");
-        says("drop:120%", "between 0% and 100%");
-        says("drop", "is not a fraction");
-        says("rot:2/side", "hardstate");
-        says("powerloss:2", "write `powerloss@3s`");
-        says("eio:2@0", "`0` is not a duration");
-        says("slow:2×0", "write `slow:2×10`");
-        says("add:leader@2s", "write `add:4@2s`");
+        assert_error("explode:2", "choose from drop, dup");
+        assert_error("kill:0@3s", "`0` is not a target");
+        assert_error("kill@3s", "write `kill:leader@3s`");
+        assert_error("kill:leader@3", "`3` is not a duration");
+        assert_error("kill:leader@3d", "`3d` is not a duration");
+        assert_error("cut:1", "write `cut:1-2`");
+        assert_error("cut:2-2", "write `cut:1-2`");
+        assert_error("drop:120%", "between 0% and 100%");
+        assert_error("drop", "is not a fraction");
+        assert_error("rot:2/side", "hardstate");
+        assert_error("powerloss:2", "write `powerloss@3s`");
+        assert_error("eio:2@0", "`0` is not a duration");
+        assert_error("slow:2×0", "write `slow:2×10`");
+        assert_error("add:leader@2s", "write `add:4@2s`");
     }
 }

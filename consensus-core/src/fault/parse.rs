@@ -12,51 +12,52 @@ impl FromStr for FaultSpec {
         // Keywords and units are case-insensitive. No two differ only in case.
         let text = text.trim().to_lowercase();
         let text = text.as_str();
-        let (what, when) = match text.split_once('@') {
-            Some((what, when)) => (what, Some(when)),
+        let (fault_text, schedule) = match text.split_once('@') {
+            Some((fault_text, schedule)) => (fault_text, Some(schedule)),
             None => (text, None),
         };
-        let (word, arguments) = match what.split_once(':') {
+        let (word, arguments) = match fault_text.split_once(':') {
             Some((word, arguments)) => (word, arguments),
-            None => (what, ""),
+            None => (fault_text, ""),
         };
         let kind: FaultKind = word.trim().parse()?;
         let fault = fault(kind, arguments.trim())?;
-        let (when, lasting) = match when.map(|when| when.split_once('+').unwrap_or((when, ""))) {
-            None => (When::Start, None),
-            Some((at, lasting)) => {
-                let counted = matches!(kind, FaultKind::Eio | FaultKind::Enospc);
-                let when = match at.trim().parse() {
-                    Ok(n) if counted && n > 0 => When::Nth(n),
-                    _ => When::At(duration(at)?),
-                };
-                let lasting = (!lasting.is_empty()).then(|| duration(lasting));
-                (when, lasting.transpose()?)
-            }
-        };
+        let (when, length) =
+            match schedule.map(|schedule| schedule.split_once('+').unwrap_or((schedule, ""))) {
+                None => (When::Start, None),
+                Some((start, length)) => {
+                    let counted = matches!(kind, FaultKind::Eio | FaultKind::Enospc);
+                    let when = match start.trim().parse() {
+                        Ok(n) if counted && n > 0 => When::Nth(n),
+                        _ => When::At(duration(start)?),
+                    };
+                    let length = (!length.is_empty()).then(|| duration(length));
+                    (when, length.transpose()?)
+                }
+            };
         Ok(Self {
             fault,
             when,
-            lasting,
+            lasting: length,
         })
     }
 }
 
 fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
-    let misfit = |shape| FaultError::Arguments {
+    let bad_arguments = |shape| FaultError::Arguments {
         given: text.to_string(),
         kind,
         shape,
     };
     let target = |shape| match text {
-        "" => Err(misfit(shape)),
+        "" => Err(bad_arguments(shape)),
         text => text.parse::<Target>(),
     };
-    let nothing = |fault, shape| {
+    let without_arguments = |fault, shape| {
         if text.is_empty() {
             Ok(fault)
         } else {
-            Err(misfit(shape))
+            Err(bad_arguments(shape))
         }
     };
     // Accept the letter `x` for `×`, which most keyboards lack.
@@ -76,10 +77,12 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
             }
         }
         FaultKind::Cut => {
-            let (a, b) = text.split_once('-').ok_or_else(|| misfit("cut:1-2"))?;
+            let (a, b) = text
+                .split_once('-')
+                .ok_or_else(|| bad_arguments("cut:1-2"))?;
             let (a, b): (Target, Target) = (a.parse()?, b.parse()?);
             if a == b {
-                return Err(misfit("cut:1-2"));
+                return Err(bad_arguments("cut:1-2"));
             }
             Fault::Cut(a, b)
         }
@@ -87,20 +90,20 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Deaf => Fault::Deaf(target("deaf:2")?),
         FaultKind::Mute => Fault::Mute(target("mute:2")?),
         FaultKind::Star => Fault::Star(target("star:2")?),
-        FaultKind::Chain => nothing(Fault::Chain, "chain")?,
+        FaultKind::Chain => without_arguments(Fault::Chain, "chain")?,
         FaultKind::Kill => Fault::Kill(target("kill:leader@3s")?),
         FaultKind::Restart => Fault::Restart(target("restart:2@5s")?),
-        FaultKind::Powerloss => nothing(Fault::Powerloss, "powerloss@3s")?,
+        FaultKind::Powerloss => without_arguments(Fault::Powerloss, "powerloss@3s")?,
         FaultKind::Pause => Fault::Pause(target("pause:leader@3s+1s")?),
         FaultKind::Slow => match times() {
             None => Fault::Slow(target("slow:2×10")?, 10),
             Some((target, factor)) => match factor.parse() {
                 Ok(factor) if factor > 0 => Fault::Slow(target.parse()?, factor),
-                _ => return Err(misfit("slow:2×10")),
+                _ => return Err(bad_arguments("slow:2×10")),
             },
         },
         FaultKind::Skew => {
-            skew(text).ok_or_else(|| misfit("skew:2+50ms (gained per second)"))??
+            skew(text).ok_or_else(|| bad_arguments("skew:2+50ms (gained per second)"))??
         }
         FaultKind::Torn => Fault::Torn(target("torn:2")?),
         FaultKind::Lost => Fault::Lost(target("lost:2")?),
@@ -111,7 +114,7 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
                 "middle" => Part::Middle,
                 "tail" => Part::Tail,
                 "hardstate" => Part::HardState,
-                _ => return Err(misfit("rot:2/head, middle, tail or hardstate")),
+                _ => return Err(bad_arguments("rot:2/head, middle, tail or hardstate")),
             };
             Fault::Rot(target.parse()?, part)
         }
@@ -120,26 +123,26 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Enospc => Fault::Enospc(target("enospc:2@7")?),
         FaultKind::Slowdisk => match times() {
             None => Fault::Slowdisk(target("slowdisk:2×50ms")?, Duration::from_millis(100)),
-            Some((target, by)) => Fault::Slowdisk(target.parse()?, duration(by)?),
+            Some((target, delay)) => Fault::Slowdisk(target.parse()?, duration(delay)?),
         },
         FaultKind::Wipe => Fault::Wipe(target("wipe:2")?),
         FaultKind::Badcert => {
             let shape = "badcert:2/untrusted, expired, wrong-id or wrong-cluster";
-            let (target, why) = text.split_once('/').ok_or_else(|| misfit(shape))?;
-            let why = match why {
+            let (target, defect) = text.split_once('/').ok_or_else(|| bad_arguments(shape))?;
+            let defect = match defect {
                 "untrusted" => BadCertificate::Untrusted,
                 "expired" => BadCertificate::Expired,
                 "wrong-id" => BadCertificate::WrongId,
                 "wrong-cluster" => BadCertificate::WrongCluster,
-                _ => return Err(misfit(shape)),
+                _ => return Err(bad_arguments(shape)),
             };
-            Fault::Badcert(target.parse()?, why)
+            Fault::Badcert(target.parse()?, defect)
         }
         FaultKind::Garbage => Fault::Garbage(target("garbage:2")?),
         FaultKind::Slowloris => Fault::Slowloris(target("slowloris:2")?),
         FaultKind::Add => match target("add:4@2s")? {
             new @ Target::Node(_) => Fault::Add(new),
-            _ => return Err(misfit("add:4@2s")),
+            _ => return Err(bad_arguments("add:4@2s")),
         },
         FaultKind::Remove => Fault::Remove(target("remove:2@3s")?),
         FaultKind::Readmit => Fault::Readmit(target("readmit:2@4s")?),
@@ -148,15 +151,15 @@ fn fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
 }
 
 fn skew(text: &str) -> Option<Result<Fault, FaultError>> {
-    let at = text.find(['+', '±', '-'])?;
-    let (target, by) = text.split_at(at);
-    let behind = by.starts_with('-');
-    let by = by.trim_start_matches(['+', '±', '-']);
+    let sign_offset = text.find(['+', '±', '-'])?;
+    let (target, offset) = text.split_at(sign_offset);
+    let is_behind = offset.starts_with('-');
+    let offset = offset.trim_start_matches(['+', '±', '-']);
     Some(target.parse().and_then(|target| {
         Ok(Fault::Skew {
             target,
-            by: duration(by)?,
-            behind,
+            by: duration(offset)?,
+            behind: is_behind,
         })
     }))
 }
@@ -193,8 +196,8 @@ pub fn rate(text: &str) -> Result<Rate, FaultError> {
 /// Parses a decimal number and multiplies it by `unit`. Avoids floating point, so that the result
 /// is the same on every machine.
 fn decimal(text: &str, unit: u64) -> Option<u64> {
-    let (whole, part) = text.split_once('.').unwrap_or((text, ""));
-    if whole.is_empty() && part.is_empty() {
+    let (integer, part) = text.split_once('.').unwrap_or((text, ""));
+    if integer.is_empty() && part.is_empty() {
         return None;
     }
     let number = |digits: &str| match digits {
@@ -204,7 +207,7 @@ fn decimal(text: &str, unit: u64) -> Option<u64> {
     };
     let scale = 10u64.checked_pow(u32::try_from(part.len()).ok()?)?;
     let part = u128::from(number(part)?) * u128::from(unit) / u128::from(scale);
-    number(whole)?
+    number(integer)?
         .checked_mul(unit)?
         .checked_add(u64::try_from(part).ok()?)
 }

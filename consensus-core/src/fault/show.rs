@@ -16,13 +16,13 @@ struct Decimal(u64, u64);
 
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, part) = (self.0 / self.1, self.0 % self.1);
+        let (integer, part) = (self.0 / self.1, self.0 % self.1);
         if part == 0 {
-            return write!(f, "{whole}");
+            return write!(f, "{integer}");
         }
         let width = self.1.ilog10() as usize;
         let digits = format!("{part:0width$}");
-        write!(f, "{whole}.{}", digits.trim_end_matches('0'))
+        write!(f, "{integer}.{}", digits.trim_end_matches('0'))
     }
 }
 
@@ -67,11 +67,11 @@ impl fmt::Display for Fault {
                     Part::HardState => "hardstate",
                 }
             ),
-            Self::Slowdisk(target, by) => write!(f, ":{target}×{}", Span(*by)),
-            Self::Badcert(target, why) => write!(
+            Self::Slowdisk(target, delay) => write!(f, ":{target}×{}", Span(*delay)),
+            Self::Badcert(target, defect) => write!(
                 f,
                 ":{target}/{}",
-                match why {
+                match defect {
                     BadCertificate::Untrusted => "untrusted",
                     BadCertificate::Expired => "expired",
                     BadCertificate::WrongId => "wrong-id",
@@ -91,11 +91,11 @@ impl fmt::Display for FaultSpec {
         self.fault.fmt(f)?;
         match self.when {
             When::Start => {}
-            When::At(at) => write!(f, "@{}", Span(at))?,
+            When::At(start) => write!(f, "@{}", Span(start))?,
             When::Nth(n) => write!(f, "@{n}")?,
         }
         match self.lasting {
-            Some(lasting) => write!(f, "+{}", Span(lasting)),
+            Some(duration) => write!(f, "+{}", Span(duration)),
             None => Ok(()),
         }
     }

@@ -12,7 +12,7 @@ use core::fmt;
 use stateright::{Model, Property};
 
 /// A transition from one state to the next.
-pub(super) enum Happens<A: Checkable> {
+pub(super) enum Transition<A: Checkable> {
     Action(Action<A>),
     /// The host of `to` reports `lost` as [`Input::Unreachable`](crate::Input::Unreachable).
     Report {
@@ -21,7 +21,7 @@ pub(super) enum Happens<A: Checkable> {
     },
 }
 
-impl<A: Checkable> Clone for Happens<A> {
+impl<A: Checkable> Clone for Transition<A> {
     fn clone(&self) -> Self {
         match self {
             Self::Action(action) => Self::Action(action.clone()),
@@ -33,7 +33,7 @@ impl<A: Checkable> Clone for Happens<A> {
     }
 }
 
-impl<A: Checkable> PartialEq for Happens<A> {
+impl<A: Checkable> PartialEq for Transition<A> {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Action(a), Self::Action(b)) => a == b,
@@ -43,7 +43,7 @@ impl<A: Checkable> PartialEq for Happens<A> {
     }
 }
 
-impl<A: Checkable> fmt::Display for Happens<A> {
+impl<A: Checkable> fmt::Display for Transition<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Action(action) => fmt::Display::fmt(action, f),
@@ -107,22 +107,22 @@ impl<A: Checkable> World<A> {
         self
     }
 
-    fn transitions(&self, state: &State<A>, transitions: &mut Vec<Happens<A>>) {
+    fn transitions(&self, state: &State<A>, transitions: &mut Vec<Transition<A>>) {
         let mut actions = Vec::new();
         self.choices(state, &mut actions);
-        transitions.extend(actions.into_iter().map(Happens::Action));
+        transitions.extend(actions.into_iter().map(Transition::Action));
         if state.reports < self.reports && state.violation.is_none() {
             let ids = || state.ids.iter().copied();
             let pairs = ids().flat_map(|to| ids().map(move |lost| (to, lost)));
             let pairs = pairs.filter(|(to, lost)| to != lost);
-            transitions.extend(pairs.map(|(to, lost)| Happens::Report { to, lost }));
+            transitions.extend(pairs.map(|(to, lost)| Transition::Report { to, lost }));
         }
     }
 
-    fn apply_transition(&self, last: &State<A>, transition: &Happens<A>) -> Option<State<A>> {
+    fn apply_transition(&self, last: &State<A>, transition: &Transition<A>) -> Option<State<A>> {
         match transition {
-            Happens::Action(action) => self.step(last, action),
-            Happens::Report { to, lost } => {
+            Transition::Action(action) => self.step(last, action),
+            Transition::Report { to, lost } => {
                 let mut state = last.clone();
                 state.violation = guarded(|| {
                     self.input_at(&mut state, *to, Cause::Unreachable(*lost));
@@ -143,8 +143,8 @@ impl<A: Checkable> World<A> {
     /// Removes steps that the violation does not depend on, until no more can be removed.
     pub(super) fn shrink(
         &self,
-        mut transitions: Vec<Happens<A>>,
-    ) -> (Vec<Happens<A>>, Option<Violation>) {
+        mut transitions: Vec<Transition<A>>,
+    ) -> (Vec<Transition<A>>, Option<Violation>) {
         let mut violation = self.replay(&transitions);
         let mut position = transitions.len();
         while position > 0 {
@@ -165,7 +165,7 @@ impl<A: Checkable> World<A> {
 
     /// Replays the steps and returns the final violation. `None` if there is none, or a step is not
     /// enabled.
-    fn replay(&self, transitions: &[Happens<A>]) -> Option<Violation> {
+    fn replay(&self, transitions: &[Transition<A>]) -> Option<Violation> {
         let mut state = self.start();
         let mut choices = Vec::new();
         for transition in transitions {
@@ -174,11 +174,11 @@ impl<A: Checkable> World<A> {
             choices.contains(transition).then_some(())?;
             state = self.apply_transition(&state, transition)?;
         }
-        self.judge(&state).err()
+        self.check_properties(&state).err()
     }
 
     /// Checks the property of [`Self::after_loss`].
-    pub(super) fn judge_loss(&self, state: &State<A>) -> Result<(), Violation> {
+    pub(super) fn check_after_loss(&self, state: &State<A>) -> Result<(), Violation> {
         let Some(AfterLoss {
             name,
             has_recovered,
@@ -299,17 +299,17 @@ pub(super) struct Hosted<A: Checkable>(pub(super) World<A>);
 
 impl<A: Checkable> Model for Hosted<A> {
     type State = State<A>;
-    type Action = Happens<A>;
+    type Action = Transition<A>;
 
     fn init_states(&self) -> Vec<State<A>> {
         self.0.init_states()
     }
 
-    fn actions(&self, state: &State<A>, actions: &mut Vec<Happens<A>>) {
+    fn actions(&self, state: &State<A>, actions: &mut Vec<Transition<A>>) {
         self.0.transitions(state, actions);
     }
 
-    fn next_state(&self, last: &State<A>, transition: Happens<A>) -> Option<State<A>> {
+    fn next_state(&self, last: &State<A>, transition: Transition<A>) -> Option<State<A>> {
         self.0.apply_transition(last, &transition)
     }
 
@@ -323,7 +323,7 @@ impl<A: Checkable> Model for Hosted<A> {
 }
 
 /// The steps of a counterexample as text.
-pub(super) fn steps<A: Checkable>(transitions: &[Happens<A>]) -> Vec<String> {
+pub(super) fn steps<A: Checkable>(transitions: &[Transition<A>]) -> Vec<String> {
     transitions
         .iter()
         .map(|transition| format!("{transition}"))

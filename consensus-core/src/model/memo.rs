@@ -170,7 +170,7 @@ impl<A: Checkable> World<A> {
         };
         let mut out = Out::<A> {
             from: self.nodes[node_index].0,
-            is_recorded: self.remembers,
+            is_recorded: self.is_recorded,
             messages: Vec::new(),
             events: Vec::new(),
             released: node.released,

@@ -118,13 +118,13 @@ pub struct World<A: Checkable> {
     requests: Vec<(NodeId, A::Request)>,
     bounds: Bounds,
     synchronous: bool,
-    remembers: fn(&A::Event) -> bool,
+    is_recorded: fn(&A::Event) -> bool,
     state_filter: Within<A>,
     always: Vec<(&'static str, Reached<A>)>,
     sometimes: Vec<(&'static str, Reached<A>)>,
     prepare: fn(&mut A),
     own_disks: Vec<(NodeId, OwnDisk)>,
-    begins: Option<Reached<A>>,
+    start_condition: Option<Reached<A>>,
     reports: u8,
     after_loss: Option<host::AfterLoss<A>>,
     memo: memo::Memo<A>,
@@ -145,13 +145,13 @@ impl<A: Checkable> World<A> {
             requests: Vec::new(),
             bounds,
             synchronous: false,
-            remembers: |_| true,
+            is_recorded: |_| true,
             state_filter: Box::new(|_| true),
             always: Vec::new(),
             sometimes: Vec::new(),
             prepare: |_| {},
             own_disks: Vec::new(),
-            begins: None,
+            start_condition: None,
             reports: 0,
             after_loss: None,
             memo: memo::Memo::default(),
@@ -189,7 +189,7 @@ impl<A: Checkable> World<A> {
     /// counterexample steps count from that state.
     #[must_use]
     pub fn begin_when(mut self, ready: fn(&State<A>) -> bool) -> Self {
-        self.begins = Some(ready);
+        self.start_condition = Some(ready);
         self
     }
 
@@ -197,7 +197,7 @@ impl<A: Checkable> World<A> {
     /// Keeping fewer events yields fewer states.
     #[must_use]
     pub fn remember(mut self, remembers: fn(&A::Event) -> bool) -> Self {
-        (self.remembers, self.memo) = (remembers, memo::Memo::default());
+        (self.is_recorded, self.memo) = (remembers, memo::Memo::default());
         self
     }
 
@@ -260,7 +260,7 @@ impl<A: Checkable> World<A> {
 
     /// Checks all properties. Called per state rather than per step, because most steps lead to a
     /// known state.
-    fn judge(&self, state: &State<A>) -> Result<(), Violation> {
+    fn check_properties(&self, state: &State<A>) -> Result<(), Violation> {
         if let Some(violation) = &state.violation {
             return Err(violation.clone());
         }
@@ -280,7 +280,7 @@ impl<A: Checkable> World<A> {
             invariants.stepped(node, node_state.protocol())?;
         }
         match self.always.iter().find(|(_, predicate)| !predicate(state)) {
-            None => self.judge_loss(state),
+            None => self.check_after_loss(state),
             Some((property, _)) => Err(Violation {
                 property,
                 detail: format!("{state:?}"),
@@ -355,7 +355,7 @@ fn properties<A: Checkable, M: Explored<A>>(model: &M) -> Vec<Property<M>> {
         sometimes::<A, M, 7>,
     ];
     let safety = Property::always(SAFETY, |model: &M, state: &State<A>| {
-        model.world().judge(state).is_ok()
+        model.world().check_properties(state).is_ok()
     });
     let reachability = model.world().sometimes.iter().zip(nth);
     core::iter::once(safety)
@@ -426,7 +426,7 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    fn new<A: Checkable>(world: &World<A>, actions: Vec<host::Happens<A>>) -> Self {
+    fn new<A: Checkable>(world: &World<A>, actions: Vec<host::Transition<A>>) -> Self {
         let (actions, violation) = world.shrink(actions);
         Self {
             violation: violation.unwrap_or(Violation {

@@ -180,9 +180,9 @@ pub struct State<A: Checkable> {
     pub(super) ids: Arc<[NodeId]>,
     pub(super) nodes: Vec<Arc<Node<A>>>,
     pub(super) network: Bag<Envelope<A::Message>>,
-    pub(super) told: Bag<(NodeId, A::Event)>,
+    pub(super) events: Bag<(NodeId, A::Event)>,
     /// Bit set of the requests already made.
-    pub(super) asked: u32,
+    pub(super) requests_made: u32,
     /// Bit set of the nodes that are down. Only under
     /// [`World::synchronous`](super::World::synchronous).
     pub(super) down: u32,
@@ -210,7 +210,7 @@ impl<A: Checkable> State<A> {
 
     /// The events reported to each node's application, without duplicates.
     pub fn told(&self) -> impl Iterator<Item = (NodeId, &A::Event)> + '_ {
-        self.told.iter().map(|event| (event.0, &event.1))
+        self.events.iter().map(|event| (event.0, &event.1))
     }
 
     /// The number of crashes so far.
@@ -225,8 +225,8 @@ impl<A: Checkable> Clone for State<A> {
             ids: self.ids.clone(),
             nodes: self.nodes.clone(),
             network: self.network.clone(),
-            told: self.told.clone(),
-            asked: self.asked,
+            events: self.events.clone(),
+            requests_made: self.requests_made,
             down: self.down,
             crashes: self.crashes,
             alarms: self.alarms,
@@ -242,8 +242,8 @@ impl<A: Checkable> PartialEq for State<A> {
     fn eq(&self, other: &Self) -> bool {
         self.nodes == other.nodes
             && self.network == other.network
-            && self.told == other.told
-            && self.asked == other.asked
+            && self.events == other.events
+            && self.requests_made == other.requests_made
             && self.down == other.down
             && self.crashes == other.crashes
             && self.alarms == other.alarms
@@ -258,8 +258,8 @@ impl<A: Checkable> Hash for State<A> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.nodes.iter().for_each(|node| node.hash(state));
         self.network.hash(state);
-        self.told.hash(state);
-        (self.asked, self.down, self.crashes, self.alarms).hash(state);
+        self.events.hash(state);
+        (self.requests_made, self.down, self.crashes, self.alarms).hash(state);
         (self.repeats, self.reclaims, self.reports).hash(state);
         self.violation.is_some().hash(state);
     }

@@ -127,8 +127,8 @@ impl<A: Checkable> World<A> {
             ids: self.nodes.iter().map(|(id, _)| *id).collect(),
             nodes: Vec::new(),
             network: Bag::EMPTY,
-            told: Bag::EMPTY,
-            asked: 0,
+            events: Bag::EMPTY,
+            requests_made: 0,
             down: 0,
             crashes: 0,
             alarms: 0,
@@ -143,7 +143,7 @@ impl<A: Checkable> World<A> {
                 state.nodes.push(Arc::new(node));
                 self.input(&mut state, node_index, Cause::Start);
             }
-            self.begins
+            self.start_condition
                 .map_or(Ok(()), |ready| self.begin(&mut state, ready))
         })
         .err();
@@ -159,7 +159,7 @@ impl<A: Checkable> World<A> {
             actions.extend(state.network.distinct().cloned().map(Action::Repeat));
         }
         for (i, (node, request)) in self.requests.iter().enumerate() {
-            if state.asked & 1 << i == 0 && !self.is_down(state, *node) {
+            if state.requests_made & 1 << i == 0 && !self.is_down(state, *node) {
                 actions.push(Action::Ask(*node, request.clone()));
             }
         }
@@ -223,9 +223,10 @@ impl<A: Checkable> World<A> {
                 let is_same_request =
                     |(target, r): &(NodeId, A::Request)| target == node && r == request;
                 // Equal requests are interchangeable, so mark the first unused one.
-                let fresh = (0..self.requests.len())
-                    .find(|i| state.asked & 1 << i == 0 && is_same_request(&self.requests[*i]));
-                state.asked |= fresh.map_or(0, |i| 1 << i);
+                let fresh = (0..self.requests.len()).find(|i| {
+                    state.requests_made & 1 << i == 0 && is_same_request(&self.requests[*i])
+                });
+                state.requests_made |= fresh.map_or(0, |i| 1 << i);
                 self.input_at(state, *node, Cause::Request(request.clone()));
             }
             Action::Sync(node) => self.input_at(state, *node, Cause::Sync),
@@ -290,7 +291,7 @@ impl<A: Checkable> World<A> {
             }
         }
         for event in &step.events {
-            state.told.add(event, true);
+            state.events.add(event, true);
         }
     }
 

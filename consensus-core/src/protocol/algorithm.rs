@@ -84,18 +84,17 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     ) -> Self::Service;
 
     /// Random options for one simulator seed, which make rare paths common (tiny batches, thrifty
-    /// quorums, needless back-off). `chance` draws uniformly from a range.
-    fn draw(members: &Members, chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64)
-    -> Self::Options;
+    /// quorums, needless back-off). `rng` draws uniformly from a range.
+    fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Self::Options;
 
     /// The options of one node in a simulation with an operator. They differ from `cluster` in
     /// settings that need not be equal on all nodes, and leave membership changes to the operator.
     /// Default: the options of the cluster.
     fn draw_for_node(
         cluster: &Self::Options,
-        chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Self::Options {
-        let _ = chance;
+        let _ = rng;
         cluster.clone()
     }
 
@@ -401,12 +400,12 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         false
     }
 
-    /// Whether `later` tells its receiver everything that `delayed` does. A driver then drops
+    /// Whether `newer` tells its receiver everything that `delayed` does. A driver then drops
     /// `delayed`, a message to the same node that [can wait](crate::Wire::can_wait).
     #[doc(hidden)]
     #[must_use]
-    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
-        let _ = (later, delayed);
+    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
+        let _ = (newer, delayed);
         false
     }
 
@@ -416,15 +415,15 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 }
 
 /// Wraps the result of [`Algorithm::describe`], so that `Debug` prints it verbatim.
-pub(crate) struct Described(String);
+pub(crate) struct Description(String);
 
-impl Described {
+impl Description {
     pub(crate) fn new<A: Algorithm>(part: &A) -> Self {
         Self(part.describe())
     }
 }
 
-impl fmt::Debug for Described {
+impl fmt::Debug for Description {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

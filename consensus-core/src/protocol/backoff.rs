@@ -18,38 +18,39 @@ const WAIT_MAX: u8 = 64;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Backoff {
-    least: u8,
+    minimum: u8,
     wait: u8,
-    left: u8,
+    remaining: u8,
 }
 
 impl Backoff {
-    /// Schedules the first attempt after `least` rounds without a response. Zero is treated as one.
+    /// Schedules the first attempt after `minimum` rounds without a response. Zero is treated as
+    /// one.
     #[must_use]
-    pub const fn new(least: u8) -> Self {
-        let least = if least == 0 { 1 } else { least };
+    pub const fn new(minimum: u8) -> Self {
+        let minimum = if minimum == 0 { 1 } else { minimum };
         Self {
-            least,
-            wait: least,
-            left: least,
+            minimum,
+            wait: minimum,
+            remaining: minimum,
         }
     }
 
     /// Records a response in this round. The wait shrinks by only one round, because the next
     /// response may be just as slow.
     pub fn answered(&mut self) {
-        self.wait = self.least.max(self.wait - 1);
-        self.left = self.wait;
+        self.wait = self.minimum.max(self.wait - 1);
+        self.remaining = self.wait;
     }
 
     /// Records a round without a response. Returns whether another attempt is due.
     pub fn is_due(&mut self) -> bool {
-        self.left -= 1;
-        if self.left > 0 {
+        self.remaining -= 1;
+        if self.remaining > 0 {
             return false;
         }
-        self.wait = self.wait.saturating_mul(2).min(WAIT_MAX.max(self.least));
-        self.left = self.wait;
+        self.wait = self.wait.saturating_mul(2).min(WAIT_MAX.max(self.minimum));
+        self.remaining = self.wait;
         true
     }
 }
@@ -61,12 +62,12 @@ mod tests {
     #[test]
     fn backoff_soon_covers_responses_that_take_ten_rounds() {
         let mut backoff = Backoff::new(2);
-        let mut needless = 0;
+        let mut spurious_retries = 0;
         for _ in 0..100 {
-            needless += (1..10).filter(|_| backoff.is_due()).count();
+            spurious_retries += (1..10).filter(|_| backoff.is_due()).count();
             backoff.answered();
         }
-        assert!(needless < 15, "{needless}");
+        assert!(spurious_retries < 15, "{spurious_retries}");
     }
 
     #[test]

@@ -118,9 +118,9 @@ impl<P: Protocol> Effects<P> {
     /// If [`Early::Authority`] names a record that is not durable.
     #[inline]
     #[track_caller]
-    pub fn send_early(&mut self, to: NodeId, message: P::Message, why: Early) {
-        self.justify(why);
-        hot_vec::push(&mut self.early, (to, message, why));
+    pub fn send_early(&mut self, to: NodeId, message: P::Message, justification: Early) {
+        self.justify(justification);
+        hot_vec::push(&mut self.early, (to, message, justification));
     }
 
     /// Delivers `event` to the application at the end of this batch, without waiting for the disk.
@@ -130,8 +130,8 @@ impl<P: Protocol> Effects<P> {
     /// If [`Early::Authority`] names a record that is not durable.
     #[inline]
     #[track_caller]
-    pub fn emit_early(&mut self, event: P::Event, why: Early) {
-        self.justify(why);
+    pub fn emit_early(&mut self, event: P::Event, justification: Early) {
+        self.justify(justification);
         // After a held event of the same batch, an early event is treated as held too.
         if self.waiting + self.events_early == self.events.len() {
             self.events_early += 1;
@@ -173,8 +173,8 @@ impl<P: Protocol> Effects<P> {
 
     #[inline]
     #[track_caller]
-    fn justify(&self, why: Early) {
-        if let Early::Authority(lsn) = why {
+    fn justify(&self, justification: Early) {
+        if let Early::Authority(lsn) = justification {
             assert!(
                 lsn <= self.durable,
                 "authority claimed before its record {lsn} is on disk"

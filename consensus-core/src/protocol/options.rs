@@ -192,30 +192,33 @@ pub enum OptionError {
 /// [`OptionError`]. `options` is then unchanged.
 pub fn apply<A: Algorithm>(
     options: &mut A::Options,
-    named: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
+    assignments: impl IntoIterator<Item = (impl AsRef<str>, impl AsRef<str>)>,
 ) -> Result<(), OptionError> {
     let (algorithm, table) = (A::NAME, A::named_options());
-    let mut given = Vec::new();
-    for (name, value) in named {
+    let mut parsed = Vec::new();
+    for (name, value) in assignments {
         let name = name.as_ref();
         match table.iter().position(|option| option.name == name) {
-            Some(position) => given.push((position, value)),
+            Some(position) => parsed.push((position, value)),
             None if table.is_empty() => return Err(OptionError::NoOptions { algorithm }),
             None => {
-                let known = table
+                let known_options = table
                     .iter()
                     .map(|option| format!("{}={}", option.name, option.values()));
                 return Err(OptionError::Unknown {
                     algorithm,
                     name: name.to_string(),
-                    known: known.collect::<Vec<_>>().join(", "),
+                    known: known_options.collect::<Vec<_>>().join(", "),
                 });
             }
         }
     }
     let mut changed = options.clone();
     for (position, option) in table.iter().enumerate() {
-        for (_, value) in given.iter().filter(|(given, _)| *given == position) {
+        for (_, value) in parsed
+            .iter()
+            .filter(|(option_index, _)| *option_index == position)
+        {
             let invalid = || OptionError::Invalid {
                 algorithm,
                 name: option.name,

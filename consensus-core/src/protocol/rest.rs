@@ -93,14 +93,14 @@ pub struct LeaderRest {
     /// Whether the last heartbeat was an offer. If so, followers may be quiesced even if the leader
     /// is not.
     offered: bool,
-    is_resting: bool,
+    is_quiescent: bool,
 }
 
 impl LeaderRest {
     /// Whether the leader is quiesced.
     #[must_use]
     pub const fn is_resting(&self) -> bool {
-        self.is_resting
+        self.is_quiescent
     }
 
     /// Call when a heartbeat is due. Returns whether the heartbeat should offer to quiesce: the
@@ -154,14 +154,14 @@ impl LeaderRest {
 
     /// Quiesces the leader. Call once every member that is not away has accepted.
     pub const fn begin(&mut self) {
-        self.is_resting = true;
+        self.is_quiescent = true;
     }
 
     /// Wakes the leader. Returns whether it was quiesced.
     pub const fn end(&mut self) -> bool {
-        if self.is_resting {
+        if self.is_quiescent {
             self.since = 0;
         }
-        core::mem::replace(&mut self.is_resting, false)
+        core::mem::replace(&mut self.is_quiescent, false)
     }
 }

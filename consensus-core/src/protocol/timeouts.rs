@@ -114,7 +114,7 @@ impl Timeouts {
     pub fn and(self, other: Self) -> Self {
         let are_stretched = self.are_stretched && other.are_stretched;
         let wait_for_disks = self.wait_for_disks || other.wait_for_disks;
-        let least = if other.round_trip_max < self.round_trip_max {
+        let tighter = if other.round_trip_max < self.round_trip_max {
             other
         } else {
             self
@@ -122,7 +122,7 @@ impl Timeouts {
         Self {
             are_stretched,
             wait_for_disks,
-            ..least
+            ..tighter
         }
     }
 }
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn only_defaults_are_stretched_and_never_below_themselves() {
-        let wait = |timeouts: Timeouts, far| ms(150).mul_f64(timeouts.stretch(far));
+        let wait = |timeouts: Timeouts, round_trip| ms(150).mul_f64(timeouts.stretch(round_trip));
         let defaults = ELECTION.stretched_when(true);
         assert_eq!(wait(defaults, ms(600)), ms(1_800));
         assert_eq!(wait(defaults, ms(1)), ms(150));

@@ -24,10 +24,10 @@ impl<T> Unsynced<T> {
         }
     }
 
-    /// Queues `fact`, which becomes true once record `at` is durable.
+    /// Queues `fact`, which becomes true once record `lsn` is durable.
     #[inline]
-    pub fn push(&mut self, at: Lsn, fact: T) {
-        self.waiting.push_back((at, fact));
+    pub fn push(&mut self, lsn: Lsn, fact: T) {
+        self.waiting.push_back((lsn, fact));
     }
 
     /// Advances the durable LSN to `durable` and yields, in order, the facts that have become true.
@@ -37,7 +37,7 @@ impl<T> Unsynced<T> {
         core::iter::from_fn(move || {
             self.waiting
                 .front()
-                .is_some_and(|(at, _)| *at <= durable)
+                .is_some_and(|(lsn, _)| *lsn <= durable)
                 .then_some(())?;
             self.waiting.pop_front().map(|(_, fact)| fact)
         })
@@ -64,7 +64,7 @@ impl<T> Unsynced<T> {
     fn parts(&self) -> impl Iterator<Item = (u64, &T)> + '_ {
         self.waiting
             .iter()
-            .map(|(at, fact)| (at.beyond(self.durable), fact))
+            .map(|(lsn, fact)| (lsn.beyond(self.durable), fact))
     }
 }
 
@@ -87,24 +87,24 @@ impl<T: Hash> Hash for Unsynced<T> {
 /// hashing use only the record's distance from the durable LSN, so all durable values are equal.
 #[derive(Clone, Copy, Debug)]
 pub struct Since {
-    at: Lsn,
+    lsn: Lsn,
     behind: u64,
 }
 
 impl Since {
-    /// Tracks an authority stored in record `at`. `durable` is the highest durable LSN.
+    /// Tracks an authority stored in record `lsn`. `durable` is the highest durable LSN.
     #[must_use]
-    pub const fn new(at: Lsn, durable: Lsn) -> Self {
+    pub const fn new(lsn: Lsn, durable: Lsn) -> Self {
         Self {
-            at,
-            behind: at.beyond(durable),
+            lsn,
+            behind: lsn.beyond(durable),
         }
     }
 
     /// Reports that all records up to `durable` are durable.
     #[inline]
     pub const fn settle(&mut self, durable: Lsn) {
-        self.behind = self.at.beyond(durable);
+        self.behind = self.lsn.beyond(durable);
     }
 
     /// Whether the authority's record is durable.
@@ -118,7 +118,7 @@ impl Since {
     #[inline]
     #[must_use]
     pub const fn lsn(&self) -> Lsn {
-        self.at
+        self.lsn
     }
 }
 

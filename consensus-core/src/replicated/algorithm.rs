@@ -10,7 +10,7 @@ use crate::{
     contract::atomic_commit::Unresolved,
     fault::FaultKind,
     log::{Eviction, Run},
-    protocol::algorithm::Described,
+    protocol::algorithm::Description,
 };
 use alloc::{format, string::String, vec, vec::Vec};
 use core::ops::RangeInclusive;
@@ -32,27 +32,27 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         H::service(&H::outer(&options.outer), members, node, boot)
     }
 
-    fn draw(members: &Members, chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options<H> {
+    fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options<H> {
         let count = members.count() as u64;
-        let replicas = (chance(0..=1) == 0).then(|| chance(1..=count));
+        let replicas = (rng(0..=1) == 0).then(|| rng(1..=count));
         let first = count - replicas.unwrap_or(count);
         Options {
             group: match Members::new(members.iter().skip(first as usize)) {
-                Ok(group) => H::Group::draw(&group, chance),
+                Ok(group) => H::Group::draw(&group, rng),
                 Err(_) => Default::default(),
             },
             replicas: replicas.map(|count| count as usize),
-            outer: H::Outer::draw(members, chance),
-            reclaim_every: chance(4..=64) as usize,
-            compact_every: chance(1..=60) as usize,
-            snapshot_part: chance(64..=1_024) as usize,
+            outer: H::Outer::draw(members, rng),
+            reclaim_every: rng(4..=64) as usize,
+            compact_every: rng(1..=60) as usize,
+            snapshot_part: rng(64..=1_024) as usize,
             #[cfg(feature = "faults")]
             unproven: false,
         }
     }
 
-    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
-        later.supersedes(delayed, H::Group::supersedes)
+    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
+        newer.supersedes(delayed, H::Group::supersedes)
     }
 
     /// Machines without a replica learn the leader only through transactions.
@@ -119,15 +119,18 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn describe(&self) -> String {
-        format!("{:?}", self.look_inside(Described::new, Described::new))
+        format!(
+            "{:?}",
+            self.build_status(Description::new, Description::new)
+        )
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
-        let own = self.own.protocol.unresolved()?;
+        let hosted_unresolved = self.local.protocol.unresolved()?;
         // The hosted node may be a coordinator whose decisions await acknowledgements.
         let hosted = self.replica().and_then(|host| host.hosted_node());
         let hosted = hosted.and_then(Algorithm::unresolved);
-        Some(hosted.map_or(own, |hosted| own.and(hosted)))
+        Some(hosted.map_or(hosted_unresolved, |hosted| hosted_unresolved.and(hosted)))
     }
 
     /// Only for readiness. The membership is fixed, so admission uses no rosters.

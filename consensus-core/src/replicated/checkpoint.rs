@@ -9,7 +9,7 @@
 //! single-command records. They keep the parts of only one record, however, so another split record
 //! *interrupts* the checkpoint, which is then written like any other record.
 
-use super::{part::Long, rope::Rope};
+use super::{part::PartCommand, rope::Rope};
 use crate::{Boot, Lsn, Wire as _, log::Commands};
 use bytes::Bytes;
 
@@ -76,16 +76,16 @@ impl PendingCheckpoint {
             None => head.slice(self.proposed..),
         };
         bytes.truncate(self.part_bytes);
-        let at = self.proposed as u64;
+        let offset = self.proposed as u64;
         self.proposed += bytes.len();
         self.lag = self.lag.saturating_sub(self.part_bytes);
         let mut commands = Commands::with_room(bytes.len() + super::proposals::ENVELOPE_BYTES);
-        let part = Long::Part {
+        let part = PartCommand::Part {
             run: self.run,
             previous,
             // Only the last part's LSN counts.
             lsn: previous.next(),
-            at,
+            at: offset,
             is_last: false,
             bytes,
         };

@@ -55,8 +55,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             return;
         }
         self.marks.drain(..free);
-        for later in &mut self.marks {
-            later.uncompacted -= mark.uncompacted;
+        for later_mark in &mut self.marks {
+            later_mark.uncompacted -= mark.uncompacted;
         }
         self.uncompacted -= mark.uncompacted;
         let state = Log::<P::Record>::from(mark.position).encode();

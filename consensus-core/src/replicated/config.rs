@@ -96,7 +96,7 @@ pub struct Config<H: Hosting> {
     /// The group configuration of this machine's replica, or of the first replica if this machine
     /// has none.
     pub(super) group: <H::Group as Protocol>::Config,
-    pub(super) own: <H::Outer as Protocol>::Config,
+    pub(super) local: <H::Outer as Protocol>::Config,
     pub(super) hosted: <H::Outer as Protocol>::Config,
     pub(super) reclaim_every: usize,
     pub(super) compact_every: usize,
@@ -112,7 +112,8 @@ impl<H: Hosting> Config<H> {
     /// [`HOSTED`].
     pub fn new(options: &Options<H>, members: &Members, node: NodeId) -> Result<Self, String> {
         let outer = H::outer(&options.outer);
-        let everybody = Members::new(members.iter().chain([HOSTED])).map_err(|e| e.to_string())?;
+        let all_members =
+            Members::new(members.iter().chain([HOSTED])).map_err(|e| e.to_string())?;
         let positive = [
             ("reclaim_every", options.reclaim_every),
             ("compact_every", options.compact_every),
@@ -139,8 +140,8 @@ impl<H: Hosting> Config<H> {
             machines: members.iter().collect(),
             replicas,
             group: H::Group::never_busy(H::Group::config(&options.group, &group, replica)?),
-            own: H::Outer::config(&outer, &everybody, node)?,
-            hosted: H::Outer::config(&outer, &everybody, HOSTED)?,
+            local: H::Outer::config(&outer, &all_members, node)?,
+            hosted: H::Outer::config(&outer, &all_members, HOSTED)?,
             reclaim_every: options.reclaim_every,
             compact_every: options.compact_every,
             snapshot_part: options.snapshot_part,
@@ -178,7 +179,7 @@ impl<H: Hosting> Clone for Config<H> {
             machines: self.machines.clone(),
             replicas: self.replicas.clone(),
             group: self.group.clone(),
-            own: self.own.clone(),
+            local: self.local.clone(),
             hosted: self.hosted.clone(),
             reclaim_every: self.reclaim_every,
             compact_every: self.compact_every,

@@ -8,9 +8,9 @@ use super::{
     compaction::Mark,
     inner::{Inner, Names},
     log::Log,
-    pieces::{Found, Unwritten},
+    pieces::{PendingSnapshot, SnapshotAssembler},
     run::Role,
-    snapshot::{Incoming, Sending, Snapshot},
+    snapshot::{Incoming, OutgoingTransfer, Snapshot},
 };
 use crate::{
     Algorithm, Boot, Effects, Epoch, Gate, Index, Input, Lsn, NodeId, Outlet, Protocol,
@@ -94,20 +94,20 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) since: u64,
     pub(super) attempt: u64,
     /// Events of the group that are not handled yet. Empty between batches.
-    heard: VecDeque<replicated_log::Event>,
+    group_events: VecDeque<replicated_log::Event>,
     /// The group's events of the last batch, for invariants.
     pub(super) recent: Vec<replicated_log::Event>,
     /// Requests to the group in this batch. Empty between batches.
-    pub(super) asks: Vec<replicated_log::Request>,
+    pub(super) group_requests: Vec<replicated_log::Request>,
     /// The membership and its index, as the group last reported them.
     pub(super) members: Option<(Index, Membership)>,
     /// The snapshot that the group's log depends on, the newest one, and those still to be
     /// restored.
     pub(super) snapshots: Vec<Snapshot>,
     /// Snapshots that are not completely written. The first is in progress.
-    pub(super) unwritten: VecDeque<Unwritten>,
+    pub(super) unwritten: VecDeque<PendingSnapshot>,
     /// Snapshots being sent, by receiver.
-    pub(super) sent: SortedMap<NodeId, Sending>,
+    pub(super) sent: SortedMap<NodeId, OutgoingTransfer>,
     /// The part of another machine's snapshot that has arrived.
     pub(super) incoming: Option<Incoming>,
     pub(super) restored: u64,
@@ -116,9 +116,9 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
 }
 
 /// Collects the group's events. Its messages have already been forwarded.
-struct Heard<'a>(&'a mut VecDeque<replicated_log::Event>);
+struct EventCollector<'a>(&'a mut VecDeque<replicated_log::Event>);
 
-impl<M> Outlet<M, replicated_log::Event> for Heard<'_> {
+impl<M> Outlet<M, replicated_log::Event> for EventCollector<'_> {
     fn message(&mut self, to: NodeId, _: M) {
         unreachable!("a message to {to} was left to the gate");
     }
@@ -165,8 +165,8 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
             // The machine's own node is not part of this protocol.
             Input::Timer(Timer::Own(_)) => {}
             Input::Durable(lsn) => {
-                let mut heard = Heard(&mut self.heard);
-                self.gate.open(lsn, &mut self.group.effects, &mut heard);
+                let mut outlet = EventCollector(&mut self.group_events);
+                self.gate.open(lsn, &mut self.group.effects, &mut outlet);
                 self.group(now, Input::Durable(lsn), effects);
             }
             // The ID is a machine's. The hosted node may use other IDs for its peers, so it is not
@@ -182,17 +182,17 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
         loop {
             self.group.flush(now, &Self::GROUP, effects);
             self.spread_group(effects);
-            let mut heard = Heard(&mut self.heard);
-            self.gate.admit(&mut self.group.effects, &mut heard);
-            while let Some(event) = self.heard.pop_front() {
+            let mut outlet = EventCollector(&mut self.group_events);
+            self.gate.admit(&mut self.group.effects, &mut outlet);
+            while let Some(event) = self.group_events.pop_front() {
                 self.on_group_event(now, &event, effects);
                 self.recent.push(event);
             }
             self.end_hosted_batch(now, effects);
-            if self.asks.is_empty() {
+            if self.group_requests.is_empty() {
                 break;
             }
-            for request in core::mem::take(&mut self.asks) {
+            for request in core::mem::take(&mut self.group_requests) {
                 self.group(now, Input::Request(request), effects);
             }
         }
@@ -225,7 +225,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         records: Vec<(Lsn, <Self as Protocol>::Record)>,
         last: Lsn,
     ) -> Result<Self, RecoverError> {
-        let (mut group, mut snapshots) = (Vec::new(), Found::default());
+        let (mut group, mut snapshots) = (Vec::new(), SnapshotAssembler::default());
         for (lsn, record) in records {
             match record {
                 Record::Group(record) => group.push((lsn, record)),
@@ -259,9 +259,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             token: 0,
             since: 0,
             attempt: 0,
-            heard: VecDeque::new(),
+            group_events: VecDeque::new(),
             recent: Vec::new(),
-            asks: Vec::new(),
+            group_requests: Vec::new(),
             members: None,
             snapshots: snapshots.snapshots,
             unwritten: VecDeque::new(),

@@ -6,7 +6,7 @@ use super::{
     checkpoint::PendingCheckpoint,
     command::Command,
     host::{Host, LogAlgorithm},
-    part::{Writing, unsplit_bytes_max},
+    part::{RecordSplitter, unsplit_bytes_max},
     proposals::Proposals,
     rope::{Rope, SHARED_BYTES_MIN},
 };
@@ -34,7 +34,7 @@ enum Wait {
 
 /// A request from the hosted node to the group.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum GroupRequest {
     Write(Commands),
     /// A linearizable read, to prove that this replica still leads.
     Prove(Token),
@@ -67,13 +67,13 @@ pub(super) struct Hosted<P: Protocol> {
     checkpoint_tail: Bytes,
     waiting: VecDeque<(Lsn, Wait)>,
     /// The number of messages held at the end of the last batch.
-    held: usize,
+    held_count: usize,
     forced: Lsn,
     /// The LSN at which the next reclaim is due.
     pub(super) reclaim: Lsn,
     /// How many batches produced held output, and how many of those have been released. For the
     /// invariants.
-    pub(super) parcels: (u64, u64),
+    pub(super) held_batches: (u64, u64),
 }
 
 /// The hosted node's outlet. Its output is sent without waiting for the local disk, because the
@@ -91,12 +91,12 @@ impl<G: LogAlgorithm, P: Algorithm> Outlet<P::Message, P::Event> for HostedOutle
         self.effects.send_early(to, message, Early::QuorumHolds);
     }
 
-    fn early_message(&mut self, to: NodeId, message: P::Message, why: Early) {
+    fn early_message(&mut self, to: NodeId, message: P::Message, justification: Early) {
         // Keep the original reason. It is checked where the message was created, against the hosted
         // node's LSNs.
         let run = self.run;
         let message = Message::FromHosted { run, message };
-        self.effects.early.push((to, message, why));
+        self.effects.early.push((to, message, justification));
     }
 
     fn event(&mut self, event: P::Event) {
@@ -128,10 +128,10 @@ impl<P: Algorithm> Hosted<P> {
             checkpoint_lsn: None,
             checkpoint_tail: Bytes::new(),
             waiting: VecDeque::new(),
-            held: 0,
+            held_count: 0,
             forced: last,
             reclaim: Lsn::ZERO,
-            parcels: (0, 0),
+            held_batches: (0, 0),
         }
     }
 
@@ -211,7 +211,7 @@ impl<P: Algorithm> Hosted<P> {
     /// Whether this batch produced output that must be held.
     fn has_held_output(&self) -> bool {
         let effects = &self.effects;
-        effects.held.len() > self.held
+        effects.held.len() > self.held_count
             || effects.events.len() > effects.waiting + effects.events_early
             || effects.release.is_some()
     }
@@ -224,8 +224,8 @@ impl<P: Algorithm> Hosted<P> {
         unproven: bool,
         token: &mut u64,
         effects: &mut Effects<Host<G, P>>,
-    ) -> Vec<Ask> {
-        let mut asks = Vec::new();
+    ) -> Vec<GroupRequest> {
+        let mut requests = Vec::new();
         self.protocol.flush(now, &mut self.effects);
         self.end_checkpoint();
         let first = self.effects.last.0 + 1 - self.effects.records.len() as u64;
@@ -241,41 +241,41 @@ impl<P: Algorithm> Hosted<P> {
             self.effects.last = self.effects.last.next();
             let wait = Wait::Answered(Token(*token));
             self.waiting.push_back((self.effects.last, wait));
-            asks.push(Ask::Prove(Token(*token)));
+            requests.push(GroupRequest::Prove(Token(*token)));
         }
-        asks.extend(self.propose());
+        requests.extend(self.propose());
         if has_held_output {
-            self.parcels.0 += 1;
+            self.held_batches.0 += 1;
             if unproven && self.waiting.is_empty() {
-                self.parcels.1 += 1;
+                self.held_batches.1 += 1;
             } else {
                 self.effects.forced = self.effects.last;
             }
         }
         self.forced = self.effects.forced;
-        let mut way = HostedOutlet::<G, P> {
+        let mut outlet = HostedOutlet::<G, P> {
             run: self.run,
             effects,
             released: None,
         };
-        self.gate.admit(&mut self.effects, &mut way);
-        asks.extend(way.released.map(|before| self.release(before)));
-        self.held = self.effects.held.len();
-        asks
+        self.gate.admit(&mut self.effects, &mut outlet);
+        requests.extend(outlet.released.map(|before| self.release(before)));
+        self.held_count = self.effects.held.len();
+        requests
     }
 
     /// Takes the proposals that flow control allows now.
-    pub(super) fn propose(&mut self) -> Vec<Ask> {
+    pub(super) fn propose(&mut self) -> Vec<GroupRequest> {
         let next = core::iter::from_fn(|| self.proposals.next(self.previous));
-        next.map(Ask::Write).collect()
+        next.map(GroupRequest::Write).collect()
     }
 
     /// Queues all unproposed records for proposal.
     pub(super) fn write(&mut self) {
         let is_checkpoint = |(lsn, _): &(Lsn, P::Record)| Some(*lsn) == self.checkpoint_lsn;
-        if let Some(place) = self.unproposed.iter().position(is_checkpoint) {
+        if let Some(position) = self.unproposed.iter().position(is_checkpoint) {
             // The records before the checkpoint may still interrupt it.
-            self.queue_unproposed(place);
+            self.queue_unproposed(position);
             let tail = core::mem::take(&mut self.checkpoint_tail);
             let pending = self.proposals.checkpoint.take();
             if let Some(pending) = pending.filter(|pending| !pending.is_interrupted) {
@@ -309,28 +309,28 @@ impl<P: Algorithm> Hosted<P> {
 
     /// Queues a record's encoding, less the first `skipped` bytes.
     fn queue(&mut self, lsn: Lsn, skipped: usize, record: Bytes) {
-        self.proposals.push(Writing {
+        self.proposals.push(RecordSplitter {
             run: self.run,
             previous: core::mem::replace(&mut self.previous, lsn),
             lsn,
             record,
             skipped,
             part: self.part,
-            at: 0,
+            offset: 0,
         });
     }
 
-    fn release(&self, before: Lsn) -> Ask {
+    fn release(&self, before: Lsn) -> GroupRequest {
         let run = self.run;
         let mut bytes = Vec::new();
         Command::Release { run, before }.encode(&mut bytes);
-        Ask::Write(Commands::one(&bytes))
+        GroupRequest::Write(Commands::one(&bytes))
     }
 
     /// Handles the group's response to a read. Leadership is proved once `index` is applied.
-    pub(super) fn answered(&mut self, token: Token, index: Index) {
-        let asked = |wait: &&mut (Lsn, Wait)| wait.1 == Wait::Answered(token);
-        if let Some((_, wait)) = self.waiting.iter_mut().find(asked) {
+    pub(super) fn on_read_ready(&mut self, token: Token, index: Index) {
+        let awaits_token = |wait: &&mut (Lsn, Wait)| wait.1 == Wait::Answered(token);
+        if let Some((_, wait)) = self.waiting.iter_mut().find(awaits_token) {
             *wait = Wait::Applied(index);
         }
     }
@@ -344,7 +344,7 @@ impl<P: Algorithm> Hosted<P> {
         applied: Index,
         committed: Lsn,
         effects: &mut Effects<Host<G, P>>,
-    ) -> Option<Vec<Ask>> {
+    ) -> Option<Vec<GroupRequest>> {
         let mut durable = None;
         while let Some((lsn, wait)) = self.waiting.front()
             && match wait {
@@ -358,19 +358,19 @@ impl<P: Algorithm> Hosted<P> {
         }
         let durable = durable?;
         let before = self.effects.held.len() + self.effects.waiting;
-        let mut way = HostedOutlet::<G, P> {
+        let mut outlet = HostedOutlet::<G, P> {
             run: self.run,
             effects,
             released: None,
         };
-        self.gate.open(durable, &mut self.effects, &mut way);
-        let asks = way.released.map(|before| self.release(before));
-        self.held = self.effects.held.len();
-        if self.held + self.effects.waiting < before {
-            self.parcels.1 = self.parcels.0 - self.waiting.len() as u64;
+        self.gate.open(durable, &mut self.effects, &mut outlet);
+        let requests = outlet.released.map(|before| self.release(before));
+        self.held_count = self.effects.held.len();
+        if self.held_count + self.effects.waiting < before {
+            self.held_batches.1 = self.held_batches.0 - self.waiting.len() as u64;
         }
         self.protocol
             .handle(now, Input::Durable(durable), &mut self.effects);
-        Some(asks.into_iter().collect())
+        Some(requests.into_iter().collect())
     }
 }

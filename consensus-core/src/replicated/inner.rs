@@ -39,9 +39,9 @@ impl<P: Protocol> Outgoing<P> {
         outer: &mut Effects<O>,
         mut address: impl FnMut(NodeId, P::Message, &mut Sink<'_, O>),
     ) {
-        for (to, message, why) in self.early.drain(..) {
+        for (to, message, justification) in self.early.drain(..) {
             address(to, message, &mut |to, message| {
-                outer.early.push((to, message, why))
+                outer.early.push((to, message, justification))
             });
         }
         for (to, message) in self.held.drain(..) {
@@ -53,7 +53,7 @@ impl<P: Protocol> Outgoing<P> {
 }
 
 /// Maps an inner protocol's records and timers to those of the outer protocol.
-pub(crate) trait Naming<P: Protocol, O: Protocol> {
+pub(crate) trait OuterMapping<P: Protocol, O: Protocol> {
     fn record(&self, record: P::Record) -> O::Record;
     fn timer(&self, timer: P::Timer) -> O::Timer;
 
@@ -63,13 +63,13 @@ pub(crate) trait Naming<P: Protocol, O: Protocol> {
     }
 }
 
-/// A `Naming` made of two functions.
+/// A `OuterMapping` made of two functions.
 pub(crate) struct Names<P: Protocol, O: Protocol> {
     pub(crate) record: fn(P::Record) -> O::Record,
     pub(crate) timer: fn(P::Timer) -> O::Timer,
 }
 
-impl<P: Protocol, O: Protocol> Naming<P, O> for Names<P, O> {
+impl<P: Protocol, O: Protocol> OuterMapping<P, O> for Names<P, O> {
     fn record(&self, record: P::Record) -> O::Record {
         (self.record)(record)
     }
@@ -92,28 +92,32 @@ impl<P: Protocol> Inner<P> {
         &mut self,
         now: Time,
         input: Input<P>,
-        names: &impl Naming<P, O>,
+        names: &impl OuterMapping<P, O>,
         outer: &mut Effects<O>,
     ) {
         self.effects.last = outer.last;
         self.protocol.handle(now, input, &mut self.effects);
-        self.hand_over(names, outer);
+        self.forward_effects(names, outer);
     }
 
     pub(crate) fn flush<O: Protocol>(
         &mut self,
         now: Time,
-        names: &impl Naming<P, O>,
+        names: &impl OuterMapping<P, O>,
         outer: &mut Effects<O>,
     ) {
         self.effects.last = outer.last;
         self.protocol.flush(now, &mut self.effects);
-        self.hand_over(names, outer);
+        self.forward_effects(names, outer);
     }
 
     /// Moves records and timers to the outer effects. Messages and events are left to the caller,
     /// which knows their receivers.
-    fn hand_over<O: Protocol>(&mut self, names: &impl Naming<P, O>, outer: &mut Effects<O>) {
+    fn forward_effects<O: Protocol>(
+        &mut self,
+        names: &impl OuterMapping<P, O>,
+        outer: &mut Effects<O>,
+    ) {
         let effects = &mut self.effects;
         // Check before draining: a sharded node gets here for every shard in every batch, and most
         // have no records.
@@ -167,14 +171,14 @@ impl<P: Protocol> Inner<P> {
 
     /// Forwards events, preserving whether they are early or held. `name` maps each to an outer
     /// event.
-    pub(crate) fn tell<O: Protocol>(
+    pub(crate) fn forward_events<O: Protocol>(
         &mut self,
         outer: &mut Effects<O>,
         name: impl Fn(P::Event) -> O::Event,
     ) {
         let early = core::mem::take(&mut self.effects.events_early);
-        for (place, event) in self.effects.events.drain(..).enumerate() {
-            if place < early && outer.waiting + outer.events_early == outer.events.len() {
+        for (position, event) in self.effects.events.drain(..).enumerate() {
+            if position < early && outer.waiting + outer.events_early == outer.events.len() {
                 outer.events_early += 1;
             }
             outer.events.push(name(event));

@@ -25,18 +25,18 @@ impl<G: Algorithm, P: Algorithm> Names<G, P> {
     const MAX: usize = 64;
     const OUTER: &'static [&'static str] = <P::Invariants as Invariants<P>>::PROPERTIES;
     const GROUP: &'static [&'static str] = <G::Invariants as Invariants<G>>::PROPERTIES;
-    const OWN: &'static [&'static str] = &["one_disk", "leadership_is_proven"];
+    const OWN_PROPERTIES: &'static [&'static str] = &["one_disk", "leadership_is_proven"];
     const ARRAY: [&'static str; 64] = {
         let mut all = [""; 64];
-        let mut at = 0;
-        let lists = [Self::OWN, Self::OUTER, Self::GROUP];
+        let mut position = 0;
+        let lists = [Self::OWN_PROPERTIES, Self::OUTER, Self::GROUP];
         let mut list = 0;
         while list < lists.len() {
             let mut i = 0;
             while i < lists[list].len() {
-                assert!(at < Self::MAX, "more properties than a list holds");
-                all[at] = lists[list][i];
-                (at, i) = (at + 1, i + 1);
+                assert!(position < Self::MAX, "more properties than a list holds");
+                all[position] = lists[list][i];
+                (position, i) = (position + 1, i + 1);
             }
             list += 1;
         }
@@ -44,7 +44,7 @@ impl<G: Algorithm, P: Algorithm> Names<G, P> {
     };
     pub(crate) const ALL: &'static [&'static str] = {
         let all: &'static [&'static str; 64] = &Self::ARRAY;
-        let count = Self::OWN.len() + Self::OUTER.len() + Self::GROUP.len();
+        let count = Self::OWN_PROPERTIES.len() + Self::OUTER.len() + Self::GROUP.len();
         all.split_at(count).0
     };
 }
@@ -61,9 +61,9 @@ pub(crate) struct HostInvariants<G: Algorithm, P: Algorithm> {
     /// The latest incarnation that has recovered. `allowed` holds the output that older hosts had
     /// produced by then.
     newest: Boot,
-    said: SortedMap<NodeId, (Boot, u64)>,
+    held_batches: SortedMap<NodeId, (Boot, u64)>,
     allowed: SortedMap<NodeId, (Boot, u64)>,
-    pub(crate) judged: [u64; 2],
+    pub(crate) check_counts: [u64; 2],
 }
 
 impl<G: Algorithm, P: Algorithm> Clone for HostInvariants<G, P> {
@@ -74,9 +74,9 @@ impl<G: Algorithm, P: Algorithm> Clone for HostInvariants<G, P> {
             disk: self.disk.clone(),
             seen: self.seen.clone(),
             newest: self.newest,
-            said: self.said.clone(),
+            held_batches: self.held_batches.clone(),
             allowed: self.allowed.clone(),
-            judged: self.judged,
+            check_counts: self.check_counts,
         }
     }
 }
@@ -89,9 +89,9 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
             disk: SortedMap::new(),
             seen: SortedMap::new(),
             newest: Boot(0),
-            said: SortedMap::new(),
+            held_batches: SortedMap::new(),
             allowed: SortedMap::new(),
-            judged: [0; 2],
+            check_counts: [0; 2],
         }
     }
 
@@ -127,14 +127,14 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         }
         let compared = core::mem::replace(seen, host.log.last);
         for (lsn, record) in host.log.records_after(compared) {
-            self.judged[0] += 1;
+            self.check_counts[0] += 1;
             match self.disk.get(&lsn) {
-                Some(known) if *known == record => {}
-                Some(known) => {
+                Some(existing) if *existing == record => {}
+                Some(existing) => {
                     return Err(Violation {
                         property: "one_disk",
                         detail: format!(
-                            "record {lsn} is {record:?} at node {node} and {known:?} elsewhere"
+                            "record {lsn} is {record:?} at node {node} and {existing:?} elsewhere"
                         ),
                     });
                 }
@@ -155,14 +155,14 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         };
         if hosted.run > self.newest {
             self.newest = hosted.run;
-            self.allowed = core::mem::take(&mut self.said);
+            self.allowed = core::mem::take(&mut self.held_batches);
         }
-        let (said, left) = hosted.parcels;
+        let (said, left) = hosted.held_batches;
         if hosted.run == self.newest {
-            self.said.insert(node, (hosted.run, said));
+            self.held_batches.insert(node, (hosted.run, said));
             return Ok(());
         }
-        self.judged[1] += 1;
+        self.check_counts[1] += 1;
         let allowed = match self.allowed.get(&node) {
             Some((run, said)) if *run == hosted.run => *said,
             _ => return Ok(()),
@@ -184,7 +184,7 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
 pub struct ReplicatedInvariants<H: Hosting> {
     hosts: HostInvariants<Group<H>, Outer<H>>,
     outer: <Outer<H> as Algorithm>::Invariants,
-    judged: Vec<u64>,
+    check_counts: Vec<u64>,
 }
 
 impl<H: Hosting> Clone for ReplicatedInvariants<H> {
@@ -192,17 +192,17 @@ impl<H: Hosting> Clone for ReplicatedInvariants<H> {
         Self {
             hosts: self.hosts.clone(),
             outer: self.outer.clone(),
-            judged: self.judged.clone(),
+            check_counts: self.check_counts.clone(),
         }
     }
 }
 
 impl<H: Hosting> ReplicatedInvariants<H> {
     fn count(&mut self) {
-        self.judged.clear();
-        self.judged.extend(self.hosts.judged);
-        self.judged.extend(self.outer.judged());
-        self.judged.extend(self.hosts.group.judged());
+        self.check_counts.clear();
+        self.check_counts.extend(self.hosts.check_counts);
+        self.check_counts.extend(self.outer.judged());
+        self.check_counts.extend(self.hosts.group.judged());
     }
 }
 
@@ -212,8 +212,8 @@ impl<H: Hosting> Invariants<Replicated<H>> for ReplicatedInvariants<H> {
     fn new(config: &Config<H>) -> Self {
         let mut new = Self {
             hosts: HostInvariants::new(&config.group, HOSTED),
-            outer: <Outer<H> as Algorithm>::Invariants::new(&config.own),
-            judged: Vec::new(),
+            outer: <Outer<H> as Algorithm>::Invariants::new(&config.local),
+            check_counts: Vec::new(),
         };
         new.count();
         new
@@ -249,12 +249,12 @@ impl<H: Hosting> Invariants<Replicated<H>> for ReplicatedInvariants<H> {
         if let Some(host) = state.replica() {
             self.hosts.stepped(node, host, &mut self.outer)?;
         }
-        self.outer.stepped(node, &state.own.protocol)?;
+        self.outer.stepped(node, &state.local.protocol)?;
         self.count();
         Ok(())
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

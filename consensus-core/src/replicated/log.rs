@@ -2,8 +2,8 @@
 
 use super::{
     command::Command,
-    part::{Begun, Long},
-    proposals::Reached,
+    part::{PartCommand, PartialRecord},
+    proposals::LogPosition,
     rope::{Rope, SHARED_BYTES_MIN},
 };
 use crate::{Boot, DecodeError, Decoder, Field, Lsn, NodeId, Wire, wire::Splices};
@@ -80,7 +80,7 @@ pub(super) struct Log<R> {
     records: VecDeque<(Lsn, Encoding)>,
     /// The total size of `records`.
     bytes: usize,
-    begun: Begun,
+    partial: PartialRecord,
     record: PhantomData<fn() -> R>,
 }
 
@@ -101,7 +101,7 @@ impl<R> From<Position> for Log<R> {
             last,
             records: VecDeque::new(),
             bytes: 0,
-            begun: Begun::default(),
+            partial: PartialRecord::default(),
             record: PhantomData,
         }
     }
@@ -115,13 +115,13 @@ impl<R> Default for Log<R> {
 
 impl<R: Wire> Log<R> {
     /// The log's current position.
-    pub(super) fn reached(&self) -> Reached {
-        (self.last, self.begun.0.len())
+    pub(super) fn reached(&self) -> LogPosition {
+        (self.last, self.partial.0.len())
     }
 
     /// `None` between two parts of a record.
     pub(super) fn position(&self) -> Option<Position> {
-        self.begun.0.is_empty().then_some(Position {
+        self.partial.0.is_empty().then_some(Position {
             run: self.run,
             holder: self.holder,
             last: self.last,
@@ -130,7 +130,7 @@ impl<R: Wire> Log<R> {
 
     /// The approximate size of a snapshot, and of the commands that wrote the unreleased records.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + RECORD_OVERHEAD * self.records.len() + self.begun.0.len()
+        self.bytes + RECORD_OVERHEAD * self.records.len() + self.partial.0.len()
     }
 
     /// The number of unreleased records.
@@ -138,14 +138,16 @@ impl<R: Wire> Log<R> {
         self.records.len()
     }
 
-    /// The LSN of the unreleased record at `place`, counted from the oldest.
-    pub(super) fn lsn_at(&self, place: usize) -> Option<Lsn> {
-        self.records.get(place).map(|(lsn, _)| *lsn)
+    /// The LSN of the unreleased record at `position`, counted from the oldest.
+    pub(super) fn lsn_at(&self, position: usize) -> Option<Lsn> {
+        self.records.get(position).map(|(lsn, _)| *lsn)
     }
 
     /// Decodes the unreleased records after `lsn`.
     pub(super) fn records_after(&self, lsn: Lsn) -> impl Iterator<Item = (Lsn, R)> + '_ {
-        let first = self.records.partition_point(|(held, _)| *held <= lsn);
+        let first = self
+            .records
+            .partition_point(|(record_lsn, _)| *record_lsn <= lsn);
         self.records.range(first..).map(|(lsn, bytes)| {
             let record = R::decode(bytes.to_bytes());
             (*lsn, record.expect("only valid records are kept"))
@@ -177,7 +179,7 @@ impl<R: Wire> Log<R> {
 
     /// The same for the newest part of an incomplete record.
     pub(super) fn detach_last_part(&mut self, original: &Rope) {
-        self.begun.0.share_last(original);
+        self.partial.0.share_last(original);
     }
 
     /// Encodes the whole log, without copying its long records.
@@ -199,8 +201,8 @@ impl<R: Wire> Log<R> {
                 Encoding::Sliced(rope) => put_rope(rope, &mut out, &mut splices),
             }
         }
-        if !self.begun.0.is_empty() {
-            put_rope(&self.begun.0, &mut out, &mut splices);
+        if !self.partial.0.is_empty() {
+            put_rope(&self.partial.0, &mut out, &mut splices);
         }
         Rope::spliced(out, splices)
     }
@@ -222,9 +224,9 @@ impl<R: Wire> Log<R> {
         for (_, record) in &records {
             R::decode(record.clone())?;
         }
-        let begun = match input.remaining() {
-            0 => Begun::default(),
-            _ => Begun(Bytes::take(&mut input)?.into()),
+        let partial = match input.remaining() {
+            0 => PartialRecord::default(),
+            _ => PartialRecord(Bytes::take(&mut input)?.into()),
         };
         let log = Self {
             run,
@@ -235,7 +237,7 @@ impl<R: Wire> Log<R> {
                 .into_iter()
                 .map(|(lsn, record)| (lsn, Encoding::Contiguous(record)))
                 .collect(),
-            begun,
+            partial,
             record: PhantomData,
         };
         input.finish("Snapshot")?;
@@ -253,7 +255,7 @@ impl<R: Wire> Log<R> {
             }) => {
                 self.run = Boot(self.run.0 + 1);
                 self.holder = Some((node, boot, attempt));
-                self.begun = Begun::default();
+                self.partial = PartialRecord::default();
                 Applied::Began((node, boot, attempt))
             }
             Ok(Command::Write {
@@ -274,8 +276,8 @@ impl<R: Wire> Log<R> {
                 applied
             }
             Ok(Command::Write { .. } | Command::Release { .. }) => Applied::Nothing,
-            Err(_) => match Long::decode(command) {
-                Ok(Long::Part {
+            Err(_) => match PartCommand::decode(command) {
+                Ok(PartCommand::Part {
                     run,
                     previous,
                     lsn,
@@ -283,13 +285,13 @@ impl<R: Wire> Log<R> {
                     is_last,
                     bytes,
                 }) if run == self.run && previous == self.last => {
-                    match self.begun.take(at, is_last, bytes) {
+                    match self.partial.take(at, is_last, bytes) {
                         // Not validated, which would take a copy: only a host writes parts.
                         Some(record) => self.write(lsn, Encoding::Sliced(record)),
                         None => Applied::Nothing,
                     }
                 }
-                Ok(Long::Part { .. }) | Err(_) => Applied::Nothing,
+                Ok(PartCommand::Part { .. }) | Err(_) => Applied::Nothing,
             },
         }
     }
@@ -332,20 +334,20 @@ mod tests {
 
     /// A command with some bytes of the record, from incarnation `run`.
     fn part(run: u32, bytes: core::ops::Range<usize>) -> Bytes {
-        let whole = encoded(&fact());
-        let end = bytes.end.min(whole.len());
-        encoded(&Long::Part {
+        let full_record = encoded(&fact());
+        let end = bytes.end.min(full_record.len());
+        encoded(&PartCommand::Part {
             run: Boot(run),
             previous: Lsn(0),
             lsn: Lsn(1),
             at: bytes.start as u64,
-            is_last: end == whole.len(),
-            bytes: Bytes::copy_from_slice(&whole[bytes.start..end]),
+            is_last: end == full_record.len(),
+            bytes: Bytes::copy_from_slice(&full_record[bytes.start..end]),
         })
     }
 
     /// A log in which one incarnation has begun.
-    fn begun() -> Log<Fact> {
+    fn started_log() -> Log<Fact> {
         let mut log = Log::default();
         log.apply(encoded(&Command::Begin {
             node: NodeId(1),
@@ -357,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_record_in_parts_counts_when_all_have_come() {
-        let mut log = begun();
+        let mut log = started_log();
         assert_eq!(log.apply(part(1, 0..5)), Applied::Nothing);
         assert_eq!(log.count(), 0);
         // A replica that receives a snapshot between two parts can complete the record.
@@ -374,7 +376,7 @@ mod tests {
             vec![part(1, 5..99)],
             vec![part(0, 0..99)],
         ] {
-            let mut log = begun();
+            let mut log = started_log();
             for part in parts {
                 assert_eq!(log.apply(part), Applied::Nothing);
             }

@@ -31,9 +31,9 @@ pub struct Replicated<H: Hosting> {
     pub(super) config: Config<H>,
     /// `None` if this machine has no replica.
     pub(super) host: Option<Inner<Host<Group<H>, Outer<H>>>>,
-    pub(super) own: Inner<Outer<H>>,
+    pub(super) local: Inner<Outer<H>>,
     /// The latest incarnation of the hosted node that has sent a message here, and its machine.
-    heard: (Boot, Option<NodeId>),
+    last_seen_host: (Boot, Option<NodeId>),
     /// When a message of the hosted node last arrived here.
     heard_hosted: Time,
     /// The incarnation that this machine hosted at the end of the last batch.
@@ -104,11 +104,11 @@ impl<H: Hosting> Protocol for Replicated<H> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, RecordOf<H>)>,
     ) -> Result<Self, RecoverError> {
-        let (mut hosts, mut own, mut last) = (Vec::new(), Vec::new(), Lsn::ZERO);
+        let (mut hosts, mut own_records, mut last) = (Vec::new(), Vec::new(), Lsn::ZERO);
         for (lsn, record) in records {
             last = lsn;
             match record {
-                Record::Own(record) => own.push((lsn, record)),
+                Record::Own(record) => own_records.push((lsn, record)),
                 record => hosts.push((lsn, record)),
             }
         }
@@ -120,10 +120,13 @@ impl<H: Hosting> Protocol for Replicated<H> {
                 }
                 false => None,
             },
-            own: Inner::new(Outer::<H>::recover(config.own.clone(), boot, own)?, last),
+            local: Inner::new(
+                Outer::<H>::recover(config.local.clone(), boot, own_records)?,
+                last,
+            ),
             router: Router::new(config.node, &config.machines),
             config,
-            heard: (Boot(0), None),
+            last_seen_host: (Boot(0), None),
             heard_hosted: Time::ZERO,
             hosts: None,
         })
@@ -135,39 +138,39 @@ impl<H: Hosting> Protocol for Replicated<H> {
         match input {
             Input::Start => {
                 self.host(now, Input::Start, effects);
-                self.own(now, Input::Start, effects);
+                self.step_local(now, Input::Start, effects);
             }
             Input::Receive { from, message } => self.receive(now, from, message, effects),
             Input::Request(request) => self.request(now, request, effects),
-            Input::Timer(Timer::Own(timer)) => self.own(now, Input::Timer(timer), effects),
+            Input::Timer(Timer::Own(timer)) => self.step_local(now, Input::Timer(timer), effects),
             Input::Timer(timer) => self.host(now, Input::Timer(timer), effects),
             Input::Durable(lsn) => {
                 if let Some(host) = &mut self.host {
                     host.effects.durable = lsn;
                 }
-                self.own.effects.durable = lsn;
+                self.local.effects.durable = lsn;
                 self.host(now, Input::Durable(lsn), effects);
-                self.own(now, Input::Durable(lsn), effects);
+                self.step_local(now, Input::Durable(lsn), effects);
             }
             Input::Unreachable(node) => {
                 self.host(now, Input::Unreachable(node), effects);
-                self.own(now, Input::Unreachable(node), effects);
+                self.step_local(now, Input::Unreachable(node), effects);
                 if let Some(host) = &mut self.host {
                     host.protocol.hosted(now, Input::Unreachable(node));
                 }
             }
             Input::Reclaim(before) => {
                 self.host(now, Input::Reclaim(before), effects);
-                self.own(now, Input::Reclaim(before), effects);
+                self.step_local(now, Input::Reclaim(before), effects);
             }
         }
     }
 
     #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        self.own.flush(now, &Self::OWN, effects);
+        self.local.flush(now, &Self::LOCAL_NAMES, effects);
         self.spread_own(now, effects);
-        let mut released = self.own.released;
+        let mut released = self.local.released;
         if let Some(host) = &mut self.host {
             host.flush(now, &Self::HOST, effects);
             Self::spread_host(now, host, &mut self.router, effects);
@@ -191,18 +194,18 @@ impl<H: Hosting> Protocol for Replicated<H> {
         if let Some(host) = &mut self.host {
             host.protocol.may_rest(after);
         }
-        self.own.protocol.may_rest(after);
+        self.local.protocol.may_rest(after);
     }
 
     fn status(&self) -> Self::Status {
-        self.look_inside(Protocol::status, Protocol::status)
+        self.build_status(Protocol::status, Protocol::status)
     }
 }
 
 impl<H: Hosting> Replicated<H> {
     /// Builds a status, using `group` to describe the replica and `outer` for the nodes of the
     /// outer protocol.
-    pub(super) fn look_inside<G, O>(
+    pub(super) fn build_status<G, O>(
         &self,
         group: impl Fn(&Group<H>) -> G,
         outer: impl Fn(&Outer<H>) -> O,
@@ -210,7 +213,7 @@ impl<H: Hosting> Replicated<H> {
         let host = self.replica();
         Status {
             group: host.map(|host| group(host.replica())),
-            own: outer(&self.own.protocol),
+            own: outer(&self.local.protocol),
             run: host.map_or(Boot(0), |host| host.log.run),
             hosted: host.and_then(Host::hosted_node).map(outer),
             records: host.map_or(0, Host::records),
@@ -226,7 +229,7 @@ impl<H: Hosting> Replicated<H> {
         record: |record| record,
         timer: |timer| timer,
     };
-    const OWN: Names<Outer<H>, Self> = Names {
+    const LOCAL_NAMES: Names<Outer<H>, Self> = Names {
         record: Record::Own,
         timer: Timer::Own,
     };
@@ -237,11 +240,11 @@ impl<H: Hosting> Replicated<H> {
 
     /// The latest incarnation that this machine knows of, and its host.
     pub(super) fn hosted_by(&self) -> (Boot, Option<NodeId>) {
-        let found = self.replica().map_or((Boot(0), None), |host| host.host);
-        if found.0 > self.heard.0 {
-            found
+        let current_host = self.replica().map_or((Boot(0), None), |host| host.host);
+        if current_host.0 > self.last_seen_host.0 {
+            current_host
         } else {
-            self.heard
+            self.last_seen_host
         }
     }
 
@@ -266,11 +269,11 @@ impl<H: Hosting> Replicated<H> {
         host.post(effects, |to, message, send| {
             router.send(now, to, message, send)
         });
-        host.tell(effects, |(_, event)| event);
+        host.forward_events(effects, |(_, event)| event);
     }
 
-    fn own(&mut self, now: Time, input: Input<Outer<H>>, effects: &mut Effects<Self>) {
-        self.own.handle(now, input, &Self::OWN, effects);
+    fn step_local(&mut self, now: Time, input: Input<Outer<H>>, effects: &mut Effects<Self>) {
+        self.local.handle(now, input, &Self::LOCAL_NAMES, effects);
         self.spread_own(now, effects);
     }
 
@@ -282,7 +285,7 @@ impl<H: Hosting> Replicated<H> {
         let leader = self.replica().and_then(|host| host.leader);
         let silent = now.since(self.heard_hosted) > SILENCE;
         let (replicas, router) = (&self.config.replicas, &mut self.router);
-        self.own.post(effects, |to, message, send| {
+        self.local.post(effects, |to, message, send| {
             if to != HOSTED {
                 return router.send(now, to, Message::Own(message), send);
             }
@@ -291,7 +294,7 @@ impl<H: Hosting> Replicated<H> {
                 router.send(now, node, Message::ToHosted(message.clone()), send);
             }
         });
-        self.own.tell(effects, |event| event);
+        self.local.forward_events(effects, |event| event);
     }
 
     fn receive(
@@ -307,14 +310,16 @@ impl<H: Hosting> Replicated<H> {
             return;
         };
         match message {
-            Message::Own(message) => self.own(now, Input::Receive { from, message }, effects),
+            Message::Own(message) => {
+                self.step_local(now, Input::Receive { from, message }, effects)
+            }
             Message::FromHosted { run, message } => {
                 if run >= self.hosted_by().0 {
-                    self.heard = (run, Some(from));
+                    self.last_seen_host = (run, Some(from));
                 }
                 self.heard_hosted = now;
                 let from = HOSTED;
-                self.own(now, Input::Receive { from, message }, effects);
+                self.step_local(now, Input::Receive { from, message }, effects);
             }
             message => self.host(now, Input::Receive { from, message }, effects),
         }
@@ -327,12 +332,12 @@ impl<H: Hosting> Replicated<H> {
         effects: &mut Effects<Self>,
     ) {
         if !H::is_for_hosted(&request) {
-            return self.own(now, Input::Request(request), effects);
+            return self.step_local(now, Input::Request(request), effects);
         }
         // Rejections depend on no record.
-        let why = Early::Authority(Lsn::ZERO);
+        let justification = Early::Authority(Lsn::ZERO);
         if let Some(event) = H::mistake(&request) {
-            return effects.emit_early(event, why);
+            return effects.emit_early(event, justification);
         }
         if let Some(host) = &mut self.host
             && host.protocol.hosted_run().is_some()
@@ -340,14 +345,14 @@ impl<H: Hosting> Replicated<H> {
             return host.protocol.hosted(now, Input::Request(request));
         }
         if let Some(event) = H::refusal(&request, self.hint()) {
-            effects.emit_early(event, why);
+            effects.emit_early(event, justification);
         }
     }
 
     /// Another machine that probably runs the hosted node.
     fn hint(&self) -> Option<NodeId> {
-        let elsewhere = |node: &NodeId| *node != self.config.node;
+        let is_remote = |node: &NodeId| *node != self.config.node;
         let leader = self.replica().and_then(|host| host.leader);
-        leader.or(self.hosted_by().1).filter(elsewhere)
+        leader.or(self.hosted_by().1).filter(is_remote)
     }
 }

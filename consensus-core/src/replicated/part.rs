@@ -1,13 +1,13 @@
 //! Splits records that are too large for one command. The transport's message size limit bounds the
 //! size of a log entry.
 
-use super::{command::Command, proposals::Reached, rope::Rope};
+use super::{command::Command, proposals::LogPosition, rope::Rope};
 use crate::{Boot, Lsn, Wire as _, codec, log::Commands};
 use bytes::Bytes;
 
 /// An additional command type. Older hosts know only [`Command`](super::command::Command).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Long {
+pub(super) enum PartCommand {
     /// Part of a record. The record takes effect with its last part, under the same conditions as
     /// [`Write`](super::command::Command::Write).
     Part {
@@ -22,14 +22,14 @@ pub(super) enum Long {
 }
 
 codec! {
-    Long version 1 {
+    PartCommand version 1 {
         4 since 1 Log => Part { run, previous, lsn, at, is_last, bytes },
     }
 }
 
 /// Encodes one record as a sequence of commands.
 #[derive(Clone, Debug)]
-pub(super) struct Writing {
+pub(super) struct RecordSplitter {
     pub(super) run: Boot,
     /// The preceding record.
     pub(super) previous: Lsn,
@@ -41,20 +41,20 @@ pub(super) struct Writing {
     /// Bytes per command if the record must be split.
     pub(super) part: usize,
     /// The bytes of the record that are in commands already.
-    pub(super) at: usize,
+    pub(super) offset: usize,
 }
 
 /// The size of the largest record that is a single command, if larger ones are split into `part`
 /// bytes.
 ///
-/// Hosts of the first release skip a [`Long::Part`], and thus every later record. So any record
-/// that they could write must still be a single command. The transport's largest message is eight
-/// parts, less a sixteenth of a part for the envelope.
+/// Hosts of the first release skip a [`PartCommand::Part`], and thus every later record. So any
+/// record that they could write must still be a single command. The transport's largest message is
+/// eight parts, less a sixteenth of a part for the envelope.
 pub(super) const fn unsplit_bytes_max(part: usize) -> usize {
     part.saturating_mul(8) - part / 16
 }
 
-impl Writing {
+impl RecordSplitter {
     /// Whether the record takes several commands.
     pub(super) const fn is_split(&self) -> bool {
         self.skipped + self.record.len() > unsplit_bytes_max(self.part)
@@ -63,21 +63,21 @@ impl Writing {
     /// The bytes of the record that the next command carries.
     pub(super) fn next_bytes(&self) -> usize {
         match self.is_split() {
-            true => self.part.min(self.record.len() - self.at),
+            true => self.part.min(self.record.len() - self.offset),
             false => self.record.len(),
         }
     }
 
     /// Whether the whole record is in commands.
     pub(super) const fn is_complete(&self) -> bool {
-        self.at == self.record.len()
+        self.offset == self.record.len()
     }
 
     /// Appends the next command to `commands`, and returns the log position after it.
-    pub(super) fn push_next(&mut self, commands: &mut Commands) -> Reached {
-        let (run, previous, lsn, at) = (self.run, self.previous, self.lsn, self.at);
-        self.at += self.next_bytes();
-        let (bytes, is_last) = (self.record.slice(at..self.at), self.is_complete());
+    pub(super) fn push_next(&mut self, commands: &mut Commands) -> LogPosition {
+        let (run, previous, lsn, offset) = (self.run, self.previous, self.lsn, self.offset);
+        self.offset += self.next_bytes();
+        let (bytes, is_last) = (self.record.slice(offset..self.offset), self.is_complete());
         if !self.is_split() {
             let command = Command::Write {
                 run,
@@ -87,11 +87,11 @@ impl Writing {
             };
             commands.push_with(|out| command.encode(out));
         } else {
-            let part = Long::Part {
+            let part = PartCommand::Part {
                 run,
                 previous,
                 lsn,
-                at: (self.skipped + at) as u64,
+                at: (self.skipped + offset) as u64,
                 is_last,
                 bytes,
             };
@@ -99,23 +99,23 @@ impl Writing {
         }
         match is_last {
             true => (lsn, 0),
-            false => (previous, self.skipped + self.at),
+            false => (previous, self.skipped + self.offset),
         }
     }
 }
 
 /// The parts received so far of an incomplete record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Begun(pub(super) Rope);
+pub(super) struct PartialRecord(pub(super) Rope);
 
-impl Begun {
+impl PartialRecord {
     /// Adds a part, and returns the record once it is complete. Ignores a part that is out of
     /// sequence.
-    pub(super) fn take(&mut self, at: u64, is_last: bool, bytes: Bytes) -> Option<Rope> {
-        if at == 0 {
+    pub(super) fn take(&mut self, offset: u64, is_last: bool, bytes: Bytes) -> Option<Rope> {
+        if offset == 0 {
             self.0 = Rope::default();
         }
-        if at != self.0.len() as u64 {
+        if offset != self.0.len() as u64 {
             return None;
         }
         self.0.push(bytes);
@@ -130,14 +130,14 @@ mod tests {
 
     /// The commands for a record of `length` bytes, with the default `snapshot_part`.
     fn commands(length: usize) -> Vec<Bytes> {
-        let mut writing = Writing {
+        let mut writing = RecordSplitter {
             run: Boot(1),
             previous: Lsn(4),
             lsn: Lsn(5),
             record: alloc::vec![7; length].into(),
             skipped: 0,
             part: 1 << 20,
-            at: 0,
+            offset: 0,
         };
         let mut commands = Commands::default();
         while writing.push_next(&mut commands) != (Lsn(5), 0) {}

@@ -23,7 +23,7 @@ const PIECE: usize = 2 << 20;
 
 /// What to do once a snapshot is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Then {
+pub(super) enum FollowUp {
     /// Tell the group that it may drop the covered entries.
     Taken,
     /// Tell the group to continue from the snapshot, which came from this machine.
@@ -34,21 +34,21 @@ pub(super) enum Then {
 
 /// A snapshot that is not completely written.
 #[derive(Clone, Debug)]
-pub(super) struct Unwritten {
+pub(super) struct PendingSnapshot {
     manifest: Box<Manifest>,
     state: Rope,
-    then: Then,
+    follow_up: FollowUp,
     /// Bytes written so far. `records` holds the first and last LSN of those pieces.
     bytes: usize,
     records: Option<(Lsn, Lsn)>,
 }
 
-impl Unwritten {
-    pub(super) const fn new(manifest: Box<Manifest>, state: Rope, then: Then) -> Self {
+impl PendingSnapshot {
+    pub(super) const fn new(manifest: Box<Manifest>, state: Rope, follow_up: FollowUp) -> Self {
         Self {
             manifest,
             state,
-            then,
+            follow_up,
             bytes: 0,
             records: None,
         }
@@ -67,7 +67,11 @@ fn piece(id: SnapshotId, before: usize) -> Box<Manifest> {
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
-    pub(super) fn keep(&mut self, snapshot: Unwritten, effects: &mut Effects<Self>) {
+    pub(super) fn store_snapshot(
+        &mut self,
+        snapshot: PendingSnapshot,
+        effects: &mut Effects<Self>,
+    ) {
         self.unwritten.push_back(snapshot);
         self.write_snapshots(effects);
     }
@@ -92,98 +96,106 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let state = next.state.slice(start..next.bytes);
             if next.bytes < size {
                 let manifest = piece(next.manifest.id, start);
-                let at = effects.persist(Record::Snapshot { manifest, state });
-                next.records = Some((next.records.map_or(at, |(first, _)| first), at));
+                let first_lsn = effects.persist(Record::Snapshot { manifest, state });
+                next.records = Some((
+                    next.records.map_or(first_lsn, |(first, _)| first),
+                    first_lsn,
+                ));
                 return;
             }
             // A lazy write is enough: the group's record that depends on the snapshot forces it to
             // disk.
             let manifest = next.manifest.clone();
             let last = effects.persist_lazily(Record::Snapshot { manifest, state });
-            let at = next.records.map_or(last, |(first, _)| first);
+            let first_lsn = next.records.map_or(last, |(first, _)| first);
             if let Some(written) = self.unwritten.pop_front() {
-                self.wrote(written, at);
+                self.on_snapshot_written(written, first_lsn);
             }
         }
     }
 
-    fn wrote(&mut self, written: Unwritten, at: Lsn) {
-        let Unwritten {
+    fn on_snapshot_written(&mut self, written: PendingSnapshot, lsn: Lsn) {
+        let PendingSnapshot {
             manifest,
             state,
-            then,
+            follow_up,
             ..
         } = written;
-        let request = match then {
-            Then::Taken => Request::SnapshotTaken(manifest.clone()),
-            Then::Received(from) => Request::SnapshotReceived {
+        let request = match follow_up {
+            FollowUp::Taken => Request::SnapshotTaken(manifest.clone()),
+            FollowUp::Received(from) => Request::SnapshotReceived {
                 from,
                 manifest: manifest.clone(),
             },
-            Then::Renewed => {
-                let mut kept = self.snapshots.iter_mut();
-                if let Some(kept) = kept.find(|kept| kept.manifest.id == manifest.id) {
-                    kept.at = at;
+            FollowUp::Renewed => {
+                let mut snapshots = self.snapshots.iter_mut();
+                if let Some(snapshot) =
+                    snapshots.find(|snapshot| snapshot.manifest.id == manifest.id)
+                {
+                    snapshot.lsn = lsn;
                 }
                 return;
             }
         };
-        self.asks.push(request);
+        self.group_requests.push(request);
         self.snapshots.push(Snapshot {
             manifest,
             state,
-            at,
+            lsn,
         });
     }
 
     /// The first LSN needed by the retained snapshots or the one being written.
     pub(super) fn needed_by_snapshots(&mut self) -> Option<Lsn> {
-        let begun = self.unwritten.front().and_then(|next| next.records);
-        let begun = begun.map(|(first, _)| first);
-        self.forget_snapshots().into_iter().chain(begun).min()
+        let written_range = self.unwritten.front().and_then(|next| next.records);
+        let first_written = written_range.map(|(first, _)| first);
+        self.forget_snapshots()
+            .into_iter()
+            .chain(first_written)
+            .min()
     }
 }
 
 /// Reassembles snapshots from their records during recovery.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct SnapshotAssembler {
     pub(super) snapshots: Vec<Snapshot>,
     /// The ID, first LSN and bytes so far of an incomplete snapshot.
-    begun: Option<(SnapshotId, Lsn, Vec<u8>)>,
+    partial: Option<(SnapshotId, Lsn, Vec<u8>)>,
 }
 
-impl Found {
+impl SnapshotAssembler {
     pub(super) fn take(&mut self, lsn: Lsn, manifest: Box<Manifest>, state: Bytes) {
         let id = manifest.id;
         if manifest.index == Index::ZERO {
             if manifest.size == 0 {
-                self.begun = Some((id, lsn, Vec::new()));
+                self.partial = Some((id, lsn, Vec::new()));
             }
-            if let Some((begun, _, bytes)) = &mut self.begun
-                && (*begun, bytes.len() as u64) == (id, manifest.size)
+            if let Some((partial_id, _, bytes)) = &mut self.partial
+                && (*partial_id, bytes.len() as u64) == (id, manifest.size)
             {
                 bytes.extend_from_slice(&state);
             }
             return;
         }
-        let (at, state) = match self.begun.take() {
+        let (first_lsn, state) = match self.partial.take() {
             _ if state.len() as u64 == manifest.size => (lsn, state),
-            Some((begun, at, mut bytes))
-                if begun == id && (bytes.len() + state.len()) as u64 == manifest.size =>
+            Some((partial_id, first_lsn, mut bytes))
+                if partial_id == id && (bytes.len() + state.len()) as u64 == manifest.size =>
             {
                 bytes.extend_from_slice(&state);
-                (at, bytes.into())
+                (first_lsn, bytes.into())
             }
             // The snapshot's first pieces were released, so either a newer copy follows or it is
             // not needed.
             _ => return,
         };
         // A rewritten snapshot replaces its older copy.
-        self.snapshots.retain(|kept| kept.manifest.id != id);
+        self.snapshots.retain(|snapshot| snapshot.manifest.id != id);
         self.snapshots.push(Snapshot {
             manifest,
             state: state.into(),
-            at,
+            lsn: first_lsn,
         });
     }
 }

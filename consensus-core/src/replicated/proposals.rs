@@ -4,7 +4,7 @@
 //! be a single disk write, and a leader considers its disk hung if a write is pending for an
 //! election timeout.
 
-use super::{checkpoint::PendingCheckpoint, part::Writing};
+use super::{checkpoint::PendingCheckpoint, part::RecordSplitter};
 use crate::{Lsn, log::Commands};
 use alloc::collections::VecDeque;
 
@@ -17,13 +17,13 @@ pub(super) const ENVELOPE_BYTES: usize = 48;
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// A position in the hosted node's log: the last complete record, and the bytes of the next one.
-pub(super) type Reached = (Lsn, usize);
+pub(super) type LogPosition = (Lsn, usize);
 
 #[derive(Clone, Debug)]
 struct Proposal {
     bytes: usize,
     /// The log position once this proposal is committed.
-    reached: Reached,
+    reached: LogPosition,
     /// The last local LSN that may hold part of the proposal. `None` until the batch ends.
     written: Option<Lsn>,
     /// Whether this is a part of the pending checkpoint.
@@ -34,7 +34,7 @@ struct Proposal {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Proposals {
     /// Records become commands only when they are proposed, so a large one is never held twice.
-    waiting: VecDeque<Writing>,
+    waiting: VecDeque<RecordSplitter>,
     in_flight: VecDeque<Proposal>,
     /// A checkpoint whose record is not queued yet.
     pub(super) checkpoint: Option<PendingCheckpoint>,
@@ -42,7 +42,7 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// Queues a record.
-    pub(super) fn push(&mut self, writing: Writing) {
+    pub(super) fn push(&mut self, writing: RecordSplitter) {
         if writing.is_split()
             && let Some(checkpoint) = &mut self.checkpoint
         {
@@ -56,7 +56,7 @@ impl Proposals {
 
     /// Whether a checkpoint may start in the background.
     pub(super) fn can_begin_checkpoint(&self) -> bool {
-        self.checkpoint.is_none() && !self.waiting.iter().any(Writing::is_split)
+        self.checkpoint.is_none() && !self.waiting.iter().any(RecordSplitter::is_split)
     }
 
     /// Takes the next proposal, unless too many bytes are in flight. `queued` is the last record
@@ -83,7 +83,7 @@ impl Proposals {
     }
 
     /// Takes the next part of the pending checkpoint, if one is due.
-    fn next_of_checkpoint(&mut self, queued: Lsn) -> Option<(Commands, Reached)> {
+    fn next_of_checkpoint(&mut self, queued: Lsn) -> Option<(Commands, LogPosition)> {
         let checkpoint = self.checkpoint.as_mut()?;
         if !checkpoint.is_due(self.in_flight.iter().any(|part| part.is_background)) {
             return None;
@@ -94,16 +94,16 @@ impl Proposals {
     }
 
     /// Takes the waiting commands that fit into one proposal, but at least one.
-    fn merge_waiting(&mut self) -> Option<(Commands, Reached)> {
-        let size = |writing: &Writing| writing.next_bytes() + ENVELOPE_BYTES;
-        let mut room = 0;
+    fn merge_waiting(&mut self) -> Option<(Commands, LogPosition)> {
+        let size = |writing: &RecordSplitter| writing.next_bytes() + ENVELOPE_BYTES;
+        let mut batch_bytes = 0;
         for writing in &self.waiting {
-            if room > 0 && room + size(writing) > PROPOSAL_BYTES_MAX {
+            if batch_bytes > 0 && batch_bytes + size(writing) > PROPOSAL_BYTES_MAX {
                 break;
             }
-            room += size(writing);
+            batch_bytes += size(writing);
         }
-        let (mut commands, mut reached) = (Commands::with_room(room), None);
+        let (mut commands, mut reached) = (Commands::with_room(batch_bytes), None);
         while let Some(writing) = self.waiting.front_mut()
             && (commands.is_empty()
                 || commands.payload_bytes() + size(writing) <= PROPOSAL_BYTES_MAX)
@@ -128,7 +128,7 @@ impl Proposals {
 
     /// Retires the proposals that are both committed (up to `reached`) and locally durable (up to
     /// `durable`).
-    pub(super) fn settle(&mut self, reached: Reached, durable: Lsn) {
+    pub(super) fn settle(&mut self, reached: LogPosition, durable: Lsn) {
         let is_over = |proposal: &Proposal| {
             proposal.reached <= reached && proposal.written.is_some_and(|last| last <= durable)
         };
@@ -143,15 +143,15 @@ mod tests {
     use super::*;
     use crate::Boot;
 
-    fn writing(lsn: u64, length: usize) -> Writing {
-        Writing {
+    fn writing(lsn: u64, length: usize) -> RecordSplitter {
+        RecordSplitter {
             run: Boot(1),
             previous: Lsn(lsn - 1),
             lsn: Lsn(lsn),
             record: alloc::vec![7; length].into(),
             skipped: 0,
             part: PROPOSAL_BYTES_MAX,
-            at: 0,
+            offset: 0,
         }
     }
 

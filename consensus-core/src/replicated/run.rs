@@ -4,7 +4,7 @@ use super::{
     Timer,
     command::Command,
     host::{Host, LogAlgorithm},
-    hosted::{Ask, Hosted},
+    hosted::{GroupRequest, Hosted},
     log::{Applied, Holder},
     rope::SHARED_BYTES_MIN,
 };
@@ -23,7 +23,7 @@ const RECLAIM_BYTES: usize = 16 << 20;
 /// The hosted node's log may be this many times as large as its checkpoint and the commits since.
 const CHECKPOINT_MULTIPLE_MAX: usize = 4;
 /// How long a leader whose proposal was rejected waits before it proposes a new incarnation.
-const AGAIN: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(60);
+const RETRY_DELAY: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(60);
 
 /// The time that a new host takes per record and per byte to rebuild the hosted node and its
 /// application, in nanoseconds. About 1.5 times what a shard takes on an EPYC core.
@@ -63,18 +63,18 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 let (epoch, leader) = (*epoch, *leader);
                 (self.epoch, self.leader) = (epoch, leader);
                 self.hands_over &= leader.is_none();
-                let leads = leader == Some(self.config.node);
-                if !leads || self.role.epoch() != Some(epoch) {
+                let is_leader = leader == Some(self.config.node);
+                if !is_leader || self.role.epoch() != Some(epoch) {
                     self.stop();
                 }
-                if leads && matches!(self.role, Role::Idle) {
-                    self.ask();
+                if is_leader && matches!(self.role, Role::Idle) {
+                    self.propose_incarnation();
                 }
             }
             Event::Committed(run) => self.apply(now, run, effects),
             Event::ReadReady { token, index } => {
                 if let Role::Hosting(hosted) = &mut self.role {
-                    hosted.answered(*token, *index);
+                    hosted.on_read_ready(*token, *index);
                 }
             }
             Event::Appended { token: CHANGE, .. }
@@ -85,7 +85,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             // If a proposal of this incarnation was appended in another epoch, this machine was
             // deposed and re-elected in between.
             Event::Appended { token, epoch, .. } => {
-                if token.0 > self.since && self.role.epoch().is_some_and(|own| own != *epoch) {
+                if token.0 > self.since
+                    && self
+                        .role
+                        .epoch()
+                        .is_some_and(|own_epoch| own_epoch != *epoch)
+                {
                     self.lose(effects);
                 }
             }
@@ -131,13 +136,15 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     pub(crate) fn change_members(&mut self, since: Index, change: MemberChange) {
         if matches!(self.members(), Some((_, index, true)) if index == since) {
             let (token, changes) = (CHANGE, alloc::vec![change]);
-            self.asks.push(Request::ChangeMembers { token, changes });
+            self.group_requests
+                .push(Request::ChangeMembers { token, changes });
         }
     }
 
     fn ask_for_leader(&mut self, to: Option<NodeId>) {
         let token = TRANSFER;
-        self.asks.push(Request::TransferLeadership { token, to });
+        self.group_requests
+            .push(Request::TransferLeadership { token, to });
     }
 
     /// Ends the current incarnation, or the attempt to begin one.
@@ -145,26 +152,27 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.role = Role::Idle;
         self.since = self.token;
         // Drop this incarnation's requests. Snapshot requests belong to the machine and are kept.
-        let of_run = |ask: &Request| matches!(ask, Request::Propose { .. } | Request::Read { .. });
-        self.asks.retain(|ask| !of_run(ask));
+        let of_run =
+            |request: &Request| matches!(request, Request::Propose { .. } | Request::Read { .. });
+        self.group_requests.retain(|request| !of_run(request));
     }
 
     /// Like [`Self::stop`], but schedules a retry if this machine still leads.
     pub(super) fn lose(&mut self, effects: &mut Effects<Self>) {
         self.stop();
         if self.leader == Some(self.config.node) {
-            effects.set_timer(Timer::Again, AGAIN);
+            effects.set_timer(Timer::Again, RETRY_DELAY);
         }
     }
 
     pub(super) fn on_again(&mut self) {
         if self.leader == Some(self.config.node) && matches!(self.role, Role::Idle) {
-            self.ask();
+            self.propose_incarnation();
         }
     }
 
     /// Proposes a new incarnation.
-    fn ask(&mut self) {
+    fn propose_incarnation(&mut self) {
         self.attempt += 1;
         self.role = Role::Asked {
             epoch: self.epoch,
@@ -183,7 +191,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     fn propose(&mut self, commands: Commands) {
         self.token += 1;
         let token = Some(Token(self.token));
-        self.asks.push(Request::Propose { token, commands });
+        self.group_requests
+            .push(Request::Propose { token, commands });
     }
 
     /// Applies committed entries.
@@ -199,7 +208,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             for command in run.shared_payloads() {
                 let before = self.log.reached();
                 match self.log.apply(command) {
-                    Applied::Began(holder) => self.began(now, holder, run.epoch(), effects),
+                    Applied::Began(holder) => {
+                        self.on_incarnation_started(now, holder, run.epoch(), effects)
+                    }
                     Applied::Released(lsn) => released = Some(lsn),
                     Applied::Wrote(lsn) => self.detach_record(lsn, run),
                     Applied::Nothing if self.log.reached() != before => self.detach_part(),
@@ -244,17 +255,23 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Handles the committed start of an incarnation. If this machine proposed it, the hosted node
     /// recovers from all earlier committed records. Otherwise any incarnation running here ends.
-    fn began(&mut self, now: Time, holder: Holder, epoch: Epoch, effects: &mut Effects<Self>) {
+    fn on_incarnation_started(
+        &mut self,
+        now: Time,
+        holder: Holder,
+        epoch: Epoch,
+        effects: &mut Effects<Self>,
+    ) {
         let run = self.log.run;
-        self.found_host(run, holder.0);
-        let mine = match &self.role {
+        self.note_host(run, holder.0);
+        let is_own_claim = match &self.role {
             Role::Asked {
-                epoch: asked,
+                epoch: claimed_epoch,
                 attempt,
-            } => holder == (self.config.node, self.boot, *attempt) && *asked == epoch,
+            } => holder == (self.config.node, self.boot, *attempt) && *claimed_epoch == epoch,
             Role::Idle | Role::Hosting(_) => false,
         };
-        if !mine {
+        if !is_own_claim {
             if matches!(self.role, Role::Hosting(_)) {
                 self.lose(effects);
             }
@@ -273,7 +290,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    pub(super) fn found_host(&mut self, run: Boot, node: NodeId) {
+    pub(super) fn note_host(&mut self, run: Boot, node: NodeId) {
         if run >= self.host.0 {
             self.host = (run, Some(node));
         }
@@ -285,16 +302,16 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             && hosted.is_lazy()
         {
             hosted.write();
-            let asks = hosted.propose();
-            self.take(asks);
+            let requests = hosted.propose();
+            self.take(requests);
         }
     }
 
-    fn take(&mut self, asks: Vec<Ask>) {
-        for ask in asks {
-            match ask {
-                Ask::Write(commands) => self.propose(commands),
-                Ask::Prove(token) => self.asks.push(Request::Read { token }),
+    fn take(&mut self, requests: Vec<GroupRequest>) {
+        for request in requests {
+            match request {
+                GroupRequest::Write(commands) => self.propose(commands),
+                GroupRequest::Prove(token) => self.group_requests.push(Request::Read { token }),
             }
         }
     }
@@ -311,7 +328,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             hosted.proposals.settle(reached, durable);
             let was_lazy = hosted.is_lazy();
             let unproven = self.config.unproven;
-            let mut asks = hosted.end_batch(now, unproven, &mut self.token, effects);
+            let mut requests = hosted.end_batch(now, unproven, &mut self.token, effects);
             let run = hosted.run;
             for (timer, range) in hosted.take_timers() {
                 effects.timers.push((Timer::Hosted(run, timer), range));
@@ -320,10 +337,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 effects.set_timer(Timer::Lazy(run), LAZY);
             }
             let moved = hosted.advance(now, self.applied, self.log.last, effects);
-            let more = moved.is_some();
-            asks.extend(moved.into_iter().flatten());
-            self.take(asks);
-            if !more {
+            let has_more = moved.is_some();
+            requests.extend(moved.into_iter().flatten());
+            self.take(requests);
+            if !has_more {
                 return;
             }
         }
@@ -332,7 +349,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// If the hosted node's log has grown large, asks the node to rewrite the live records in its
     /// older half.
     fn reclaim_hosted(&mut self, now: Time) {
-        let (every, count) = (self.config.reclaim_every, self.log.count());
+        let (interval, count) = (self.config.reclaim_every, self.log.count());
         let Role::Hosting(hosted) = &mut self.role else {
             return;
         };
@@ -365,19 +382,19 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         // Count bytes as well as records, because a snapshot holds them all. Rewritten bytes count
         // as fresh too, so require twice their size, or each reclaim would trigger the next.
-        let enough = RECLAIM_BYTES.max(2 * self.rewritten);
-        let is_long = self.fresh >= enough && count > 0;
-        if is_long || (count >= every.max(1) && self.log.last >= hosted.reclaim) {
+        let threshold = RECLAIM_BYTES.max(2 * self.rewritten);
+        let is_long = self.fresh >= threshold && count > 0;
+        if is_long || (count >= interval.max(1) && self.log.last >= hosted.reclaim) {
             self.fresh = 0;
             if let Some(before) = self.log.lsn_at(count / 2) {
-                let already = hosted.written();
+                let written_before = hosted.written();
                 hosted.handle(now, Input::Reclaim(before));
-                self.rewritten = hosted.written() - already;
+                self.rewritten = hosted.written() - written_before;
             }
             // Only records after the rewritten ones count towards the next reclaim. With more than
-            // `every` live records, each reclaim would otherwise trigger the next, and the
+            // `interval` live records, each reclaim would otherwise trigger the next, and the
             // rewrites would crowd out the transactions that could end those records.
-            hosted.reclaim = Lsn(hosted.last().0 + every as u64 / 8 + 1);
+            hosted.reclaim = Lsn(hosted.last().0 + interval as u64 / 8 + 1);
         }
     }
 }

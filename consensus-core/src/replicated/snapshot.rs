@@ -13,7 +13,7 @@ use super::{
     Message, Timer,
     host::{Host, LogAlgorithm},
     log::Log,
-    pieces::{Then, Unwritten},
+    pieces::{FollowUp, PendingSnapshot},
     rope::Rope,
 };
 use crate::{
@@ -35,7 +35,7 @@ const EXPECTED: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::fr
 const INQUIRIES_MAX: u8 = 5;
 /// Size of the first part. The size doubles with each timely part, and halves after a late one.
 const FIRST: usize = 64 << 10;
-const LEAST: usize = 4 << 10;
+const PART_BYTES_MIN: usize = 4 << 10;
 
 /// A snapshot of the hosted node's disk, up to some entry of the group's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,12 +43,12 @@ pub(super) struct Snapshot {
     pub(super) manifest: Box<Manifest>,
     pub(super) state: Rope,
     /// Its record on the machine's disk.
-    pub(super) at: Lsn,
+    pub(super) lsn: Lsn,
 }
 
 /// An outgoing snapshot transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Sending {
+pub(super) struct OutgoingTransfer {
     id: SnapshotId,
     /// The offset of the last part sent; `None` before the first.
     newest: Option<u64>,
@@ -71,14 +71,15 @@ impl Incoming {
         Self { manifest, state }
     }
 
-    fn has(&self) -> u64 {
+    fn received_bytes(&self) -> u64 {
         self.state.len() as u64
     }
 
     /// Appends the next part. Returns false if it is not contiguous, or would exceed the snapshot's
     /// size.
-    fn take(&mut self, at: u64, part: &[u8]) -> bool {
-        let fits = at == self.has() && at + part.len() as u64 <= self.manifest.size;
+    fn take(&mut self, offset: u64, part: &[u8]) -> bool {
+        let fits =
+            offset == self.received_bytes() && offset + part.len() as u64 <= self.manifest.size;
         if fits {
             self.state.extend_from_slice(part);
         }
@@ -89,7 +90,10 @@ impl Incoming {
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// The last entry that the newest snapshot covers.
     pub(super) fn compacted(&self) -> Index {
-        let newest = self.snapshots.iter().map(|kept| kept.manifest.index);
+        let newest = self
+            .snapshots
+            .iter()
+            .map(|snapshot| snapshot.manifest.index);
         newest.max().unwrap_or(Index::ZERO)
     }
 
@@ -121,11 +125,16 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             coming: Vec::new(),
             size: state.len() as u64,
         });
-        self.keep(Unwritten::new(manifest, state, Then::Taken), effects);
+        self.store_snapshot(
+            PendingSnapshot::new(manifest, state, FollowUp::Taken),
+            effects,
+        );
     }
 
-    fn kept(&self, id: SnapshotId) -> Option<&Snapshot> {
-        self.snapshots.iter().find(|kept| kept.manifest.id == id)
+    fn stored_snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
+        self.snapshots
+            .iter()
+            .find(|snapshot| snapshot.manifest.id == id)
     }
 
     /// Sends a snapshot to a replica that needs compacted entries.
@@ -137,19 +146,21 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     ) {
         let (peer, id) = (to, manifest.id);
         let mut snapshots = self.snapshots.iter_mut();
-        let Some(kept) = snapshots.find(|kept| kept.manifest.id == id) else {
-            return self.asks.push(Request::SnapshotFailed { peer, id });
+        let Some(snapshot) = snapshots.find(|snapshot| snapshot.manifest.id == id) else {
+            return self
+                .group_requests
+                .push(Request::SnapshotFailed { peer, id });
         };
         // The receiver treats the manifest's membership as committed. Only the protocol knows the
         // membership at the snapshot's last index [Ongaro14 §5.1].
         if !self.sends_appended_membership {
-            *kept.manifest = manifest.clone();
+            *snapshot.manifest = manifest.clone();
         }
         // The group requests a stalled transfer again. Do not restart one that is in progress.
         if self.is_sending(to, id) {
             return;
         }
-        let sending = Sending {
+        let sending = OutgoingTransfer {
             id,
             newest: None,
             part: FIRST.min(self.config.snapshot_part),
@@ -170,13 +181,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         bytes: Range<usize>,
         effects: &mut Effects<Self>,
     ) {
-        let Some(kept) = self.kept(id) else {
+        let Some(snapshot) = self.stored_snapshot(id) else {
             return;
         };
         let message = Message::Snapshot {
-            manifest: kept.manifest.clone(),
+            manifest: snapshot.manifest.clone(),
             at: bytes.start as u64,
-            part: kept.state.slice(bytes.clone()),
+            part: snapshot.state.slice(bytes.clone()),
         };
         effects.send(to, message);
         effects.set_timer(Timer::Snapshot(to), EXPECTED);
@@ -185,35 +196,37 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// Handles a replica's request for the bytes from offset `at`.
+    /// Handles a replica's request for the bytes from `offset`.
     pub(super) fn on_snapshot_wanted(
         &mut self,
         to: NodeId,
         id: SnapshotId,
-        at: u64,
+        offset: u64,
         effects: &mut Effects<Self>,
     ) {
-        let size = self.kept(id).map_or(0, |kept| kept.state.len());
+        let size = self
+            .stored_snapshot(id)
+            .map_or(0, |snapshot| snapshot.state.len());
         let sending = self.sent.get_mut(&to);
         let Some(sending) = sending.filter(|sending| sending.id == id) else {
             return;
         };
         if sending.inquiries == 0 {
             // A late response to an inquiry. The next part is already in flight.
-            if sending.newest >= Some(at) {
+            if sending.newest >= Some(offset) {
                 return;
             }
             sending.part = (2 * sending.part).min(self.config.snapshot_part);
         }
-        (sending.newest, sending.inquiries) = (Some(at), 0);
+        (sending.newest, sending.inquiries) = (Some(offset), 0);
         let part = sending.part;
-        if at > 0 {
+        if offset > 0 {
             // Without progress reports, the group would abandon the transfer.
-            let (peer, bytes) = (to, at);
-            self.asks
+            let (peer, bytes) = (to, offset);
+            self.group_requests
                 .push(Request::SnapshotProgress { peer, id, bytes });
         }
-        match usize::try_from(at).ok().filter(|start| *start < size) {
+        match usize::try_from(offset).ok().filter(|start| *start < size) {
             Some(start) => {
                 let end = size.min(start.saturating_add(part));
                 self.send_part(to, id, start..end, effects);
@@ -227,7 +240,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Handles a timeout while waiting for the request for the next part.
     pub(super) fn on_snapshot_late(&mut self, peer: NodeId, effects: &mut Effects<Self>) {
-        let least = LEAST.min(self.config.snapshot_part);
+        let min_part_bytes = PART_BYTES_MIN.min(self.config.snapshot_part);
         let Some(sending) = self.sent.get_mut(&peer) else {
             return;
         };
@@ -236,61 +249,73 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         // sending.
         if self.leader == Some(self.config.node) && sending.inquiries < INQUIRIES_MAX {
             if sending.inquiries == 0 {
-                sending.part = (sending.part / 2).max(least);
+                sending.part = (sending.part / 2).max(min_part_bytes);
             }
             return self.send_part(peer, id, 0..0, effects);
         }
         self.sent.remove(&peer);
         // If the snapshot has arrived after all, this report is harmless.
-        self.asks.push(Request::SnapshotFailed { peer, id });
+        self.group_requests
+            .push(Request::SnapshotFailed { peer, id });
     }
 
     pub(super) fn on_snapshot(
         &mut self,
         from: NodeId,
         manifest: Box<Manifest>,
-        at: u64,
+        offset: u64,
         part: &[u8],
         effects: &mut Effects<Self>,
     ) {
         let (id, size) = (manifest.id, manifest.size);
         let is_known = manifest.index <= self.applied || self.is_writing(id);
-        if part.is_empty() && (is_known || self.kept(id).is_some()) {
+        if part.is_empty() && (is_known || self.stored_snapshot(id).is_some()) {
             effects.send(from, Message::SnapshotWanted { id, at: size });
         }
         if is_known {
             return;
         }
-        if self.kept(id).is_some() {
-            return self.asks.push(Request::SnapshotReceived { from, manifest });
+        if self.stored_snapshot(id).is_some() {
+            return self
+                .group_requests
+                .push(Request::SnapshotReceived { from, manifest });
         }
         let other = |incoming: &Incoming| incoming.manifest.id != id;
-        if at == 0 && self.incoming.as_ref().is_none_or(other) {
+        if offset == 0 && self.incoming.as_ref().is_none_or(other) {
             self.incoming = Some(Incoming::new(manifest));
         }
         let Some(incoming) = self.incoming.as_mut().filter(|incoming| !other(incoming)) else {
             return;
         };
-        let (took, has) = (incoming.take(at, part), incoming.has());
-        if has == incoming.manifest.size
+        let (was_accepted, received_bytes) =
+            (incoming.take(offset, part), incoming.received_bytes());
+        if received_bytes == incoming.manifest.size
             && let Some(Incoming { manifest, state }) = self.incoming.take()
         {
-            let then = Then::Received(from);
-            self.keep(
-                Unwritten::new(manifest, Bytes::from(state).into(), then),
+            let follow_up = FollowUp::Received(from);
+            self.store_snapshot(
+                PendingSnapshot::new(manifest, Bytes::from(state).into(), follow_up),
                 effects,
             );
-        } else if took || at == 0 {
+        } else if was_accepted || offset == 0 {
             // Respond to a duplicate part only once, or all later parts would be duplicated too. A
             // restarted transfer resumes after the bytes that have already arrived.
-            effects.send(from, Message::SnapshotWanted { id, at: has });
+            effects.send(
+                from,
+                Message::SnapshotWanted {
+                    id,
+                    at: received_bytes,
+                },
+            );
         }
     }
 
     /// Replaces this replica's copy of the hosted node's records with a snapshot.
     pub(super) fn restore(&mut self, manifest: &Manifest, effects: &mut Effects<Self>) {
-        let kept = self.kept(manifest.id).map(|kept| kept.state.to_bytes());
-        let Some(Ok(log)) = kept.map(Log::decode) else {
+        let stored_state = self
+            .stored_snapshot(manifest.id)
+            .map(|snapshot| snapshot.state.to_bytes());
+        let Some(Ok(log)) = stored_state.map(Log::decode) else {
             panic!(
                 "the log depends on snapshot {:?}, whose record must precede it",
                 manifest.id
@@ -301,7 +326,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.restored += 1;
         (self.applied, self.applied_epoch) = (manifest.index, manifest.epoch);
         if let Some((node, ..)) = self.log.holder {
-            self.found_host(self.log.run, node);
+            self.note_host(self.log.run, node);
         }
         // A start that was proposed earlier may precede the release of records that a trailing
         // snapshot omits.
@@ -315,24 +340,31 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let rests_on = self.group.protocol.snapshot();
         let newest = self.compacted();
         let sent = &self.sent;
-        self.snapshots.retain(|kept| {
-            let Manifest { id, index, .. } = *kept.manifest;
+        self.snapshots.retain(|snapshot| {
+            let Manifest { id, index, .. } = *snapshot.manifest;
             let is_sent = sent.values().any(|sending| sending.id == id);
             Some(id) == rests_on || index == newest || index > self.applied || is_sent
         });
-        self.snapshots.iter().map(|kept| kept.at).min()
+        self.snapshots.iter().map(|snapshot| snapshot.lsn).min()
     }
 
     /// Rewrites the snapshots whose records precede `before`.
     pub(super) fn reclaim_snapshots(&mut self, before: Lsn, effects: &mut Effects<Self>) {
-        let old = self.snapshots.iter().filter(|kept| kept.at < before);
-        let old = old.filter(|kept| !self.is_writing(kept.manifest.id));
-        let renewed = |kept: &Snapshot| {
-            Unwritten::new(kept.manifest.clone(), kept.state.clone(), Then::Renewed)
+        let old = self
+            .snapshots
+            .iter()
+            .filter(|snapshot| snapshot.lsn < before);
+        let old = old.filter(|snapshot| !self.is_writing(snapshot.manifest.id));
+        let renewed = |snapshot: &Snapshot| {
+            PendingSnapshot::new(
+                snapshot.manifest.clone(),
+                snapshot.state.clone(),
+                FollowUp::Renewed,
+            )
         };
-        let renewed: Vec<Unwritten> = old.map(renewed).collect();
+        let renewed: Vec<PendingSnapshot> = old.map(renewed).collect();
         for snapshot in renewed {
-            self.keep(snapshot, effects);
+            self.store_snapshot(snapshot, effects);
         }
     }
 }

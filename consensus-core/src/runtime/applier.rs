@@ -8,10 +8,10 @@ pub(super) use service_task::{ServiceChannel, run, run_aside};
 
 use super::{
     clock::Clock,
-    handle::{Calls, Submitted},
+    handle::{Calls, QueuedCall},
     node::NodeError,
     options::Options,
-    pending_calls::Over,
+    pending_calls::CompletedCall,
     snapshots::Snapshots,
     space::SpaceBudget,
     stats::Counters,
@@ -45,7 +45,7 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     /// The number of calls passed to the service that have no response yet.
     open: usize,
     calls: Arc<Calls>,
-    submitted: VecDeque<Submitted>,
+    submitted: VecDeque<QueuedCall>,
     abandoned: Vec<CallId>,
     wakers: Vec<Waker>,
     counters: Arc<Counters>,
@@ -175,7 +175,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     /// The number of calls that were fetched but not yet handled.
-    pub(super) fn taken(&self) -> usize {
+    pub(super) fn fetched_calls(&self) -> usize {
         self.submitted.len()
     }
 
@@ -218,7 +218,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     #[inline]
-    fn call(&mut self, now: Time, submitted: Submitted) {
+    fn call(&mut self, now: Time, submitted: QueuedCall) {
         if self.calls.reports().is_full() && !self.needs_no_disk_space(&submitted) {
             return self.refuse(submitted.call.id, Refusal::DiskFull);
         }
@@ -253,7 +253,7 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Whether a call can be served while the disk is full.
     #[cold]
-    fn needs_no_disk_space(&self, submitted: &Submitted) -> bool {
+    fn needs_no_disk_space(&self, submitted: &QueuedCall) -> bool {
         match submitted.manage.as_deref() {
             // The new leader may have disk space.
             Some(Manage::Transfer(_)) => true,
@@ -265,7 +265,8 @@ impl<A: Algorithm> ServiceRunner<A> {
     #[cold]
     fn refuse(&mut self, id: CallId, refusal: Refusal) {
         let mut responses = alloc::vec![(id, Answer::Refused(refusal))];
-        self.calls.answer(&mut responses, &mut self.wakers, drop);
+        self.calls
+            .deliver_responses(&mut responses, &mut self.wakers, drop);
     }
 
     /// Passes `events` to the service. `is_over` is called before each event, and the remaining
@@ -364,7 +365,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     /// Delivers the service's responses to the waiting callers.
-    pub(super) fn answer(&mut self) {
+    pub(super) fn deliver_responses(&mut self) {
         if self.outbox.answers.is_empty() {
             return;
         }
@@ -372,7 +373,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         // Read the clock at most once, and only if one of these calls is timed.
         let mut now = None;
         counters.answers.add(self.outbox.answers.len() as u64);
-        let on_completed = |completion: Over| {
+        let on_completed = |completion: CompletedCall| {
             *open -= 1;
             if let Some(accepted) = completion.accepted {
                 let now = *now.get_or_insert_with(|| clock.now());
@@ -387,7 +388,8 @@ impl<A: Algorithm> ServiceRunner<A> {
             0 => {}
             busy => counters.refused_busy.add_shared(busy as u64),
         }
-        self.calls.answer(responses, &mut self.wakers, on_completed);
+        self.calls
+            .deliver_responses(responses, &mut self.wakers, on_completed);
         self.counters.calls_open.set(self.open as u64);
     }
 }

@@ -67,9 +67,9 @@ impl AwakeRegistration {
     /// interval must still arrive in time.
     pub(super) fn queue(&mut self, now: Time) -> Duration {
         let others = self.all.0.load(Relaxed) - usize::from(self.is_awake);
-        let (asked, before) = self.last;
-        let left = before.saturating_sub(now.since(asked) / 4);
-        self.last = (now, AwakeGroups::queue_of(others).max(left));
+        let (updated_at, before) = self.last;
+        let decayed = before.saturating_sub(now.since(updated_at) / 4);
+        self.last = (now, AwakeGroups::queue_of(others).max(decayed));
         self.last.1
     }
 }
@@ -87,27 +87,27 @@ mod tests {
     #[test]
     fn a_group_counts_for_the_others_until_it_rests_or_ends() {
         let all = AwakeGroups::default();
-        let (mut one, mut other) = (all.enter(), all.enter());
+        let (mut first, mut other) = (all.enter(), all.enter());
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
         other.set_awake(true);
         assert_eq!(
-            (one.queue(at(0)), other.queue(at(0))),
+            (first.queue(at(0)), other.queue(at(0))),
             (DELAY_PER_GROUP, DELAY_PER_GROUP)
         );
         other.set_awake(false);
         other.set_awake(false);
         assert_eq!(
-            one.queue(at(0) + 2 * DELAY_PER_GROUP),
+            first.queue(at(0) + 2 * DELAY_PER_GROUP),
             DELAY_PER_GROUP / 2,
             "not immediately"
         );
         assert_eq!(
-            (one.queue(at(1)), other.queue(at(1))),
+            (first.queue(at(1)), other.queue(at(1))),
             (Duration::ZERO, DELAY_PER_GROUP)
         );
         other.set_awake(true);
-        assert_eq!(one.queue(at(2)), DELAY_PER_GROUP);
+        assert_eq!(first.queue(at(2)), DELAY_PER_GROUP);
         drop(other);
-        assert_eq!(one.queue(at(3)), Duration::ZERO);
+        assert_eq!(first.queue(at(3)), Duration::ZERO);
     }
 }

@@ -4,7 +4,7 @@
 use super::{
     event_count::{EventCount, lock},
     options::Options,
-    pending_calls::{Over, PendingCalls},
+    pending_calls::{CompletedCall, PendingCalls},
     reports::Reports,
     stats::Counters,
 };
@@ -54,7 +54,7 @@ pub(super) struct Calls {
 
 #[derive(Debug, Default)]
 struct Queue {
-    calls: VecDeque<Submitted>,
+    calls: VecDeque<QueuedCall>,
     pending: PendingCalls,
     /// Total size of the queued calls' bodies.
     bytes: usize,
@@ -72,7 +72,7 @@ struct Queue {
 
 /// A call that the service has not seen.
 #[derive(Debug)]
-pub(super) struct Submitted {
+pub(super) struct QueuedCall {
     pub(super) call: Call,
     /// An operator's request, in place of the body.
     pub(super) manage: Option<Box<Manage>>,
@@ -186,7 +186,7 @@ impl Handle {
         // An operator's request overtakes most queued calls, because it may be the remedy for an
         // overload.
         let position = manage.as_ref().map(|_| queue.calls.len().min(BATCH_CALLS));
-        let submitted = Submitted {
+        let submitted = QueuedCall {
             call,
             manage,
             accepted,
@@ -251,7 +251,7 @@ impl Calls {
 
     /// Drains the queue into `calls`, which must be empty, and `abandoned`. Does nothing during a
     /// commit delay.
-    pub(super) fn take(&self, calls: &mut VecDeque<Submitted>, abandoned: &mut Vec<CallId>) {
+    pub(super) fn take(&self, calls: &mut VecDeque<QueuedCall>, abandoned: &mut Vec<CallId>) {
         debug_assert!(calls.is_empty(), "calls taken before are still there");
         let mut queue = lock(&self.queue);
         if queue
@@ -271,17 +271,17 @@ impl Calls {
 
     /// Delivers responses and wakes their callers. Calls `on_completed` for each call that this
     /// completes.
-    pub(super) fn answer(
+    pub(super) fn deliver_responses(
         &self,
         responses: &mut Vec<(CallId, Answer)>,
         wakers: &mut Vec<Waker>,
-        mut on_completed: impl FnMut(Over),
+        mut on_completed: impl FnMut(CompletedCall),
     ) {
         let mut responses = responses.drain(..);
         while !responses.as_slice().is_empty() {
             let mut queue = lock(&self.queue);
             for (id, response) in responses.by_ref().take(RESPONSES_PER_LOCK) {
-                if let Some(mut end) = queue.pending.answer(id, response) {
+                if let Some(mut end) = queue.pending.complete(id, response) {
                     wakers.extend(end.waker.take());
                     on_completed(end);
                 }
@@ -305,25 +305,25 @@ impl Calls {
     /// Completes all calls after the service has stopped. Rejects the queued calls and `unseen`,
     /// which were dequeued but never reached the service. The outcome of all other open calls is
     /// unknown.
-    pub(super) fn end(&self, unseen: VecDeque<Submitted>) {
+    pub(super) fn end(&self, unseen: VecDeque<QueuedCall>) {
         self.refuse(unseen);
         let open = lock(&self.queue).pending.waiting();
         let mut responses = open.into_iter().map(|id| (id, Answer::Unknown)).collect();
-        self.answer(&mut responses, &mut Vec::new(), drop);
+        self.deliver_responses(&mut responses, &mut Vec::new(), drop);
     }
 
-    fn refuse(&self, mut unseen: VecDeque<Submitted>) {
+    fn refuse(&self, mut unseen: VecDeque<QueuedCall>) {
         let mut queue = lock(&self.queue);
         queue.stopped = true;
         self.capacity_freed.notify_waiters();
         unseen.append(&mut queue.calls);
         drop(queue);
-        let rejected = |submitted: Submitted| {
+        let rejected = |submitted: QueuedCall| {
             let response = Answer::Refused(Refusal::ShuttingDown);
             (submitted.call.id, response)
         };
         let mut responses = unseen.into_iter().map(rejected).collect();
-        self.answer(&mut responses, &mut Vec::new(), drop);
+        self.deliver_responses(&mut responses, &mut Vec::new(), drop);
     }
 }
 

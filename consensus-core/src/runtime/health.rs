@@ -66,7 +66,7 @@ impl LeaderChange {
                 // Some transports do not report round trips.
                 let is_lost =
                     |node| !connected.is_empty() && connected.iter().all(|(peer, _)| *peer != node);
-                let reason = election_reason(me, before.led, is_lost);
+                let reason = election_reason(me, before.last_leader, is_lost);
                 tracing::info!(group, epoch, "this node leads: {reason}");
             }
             Some(leader) => tracing::info!(group, epoch, "node {leader} leads"),
@@ -200,7 +200,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             disk_full: self.records.reports.is_full(),
         });
         let leadership = (self.protocol.leader_epoch(), leader);
-        self.led
+        self.leadership
             .send_if_modified(|published| mem::replace(published, leadership) != leadership);
     }
 }

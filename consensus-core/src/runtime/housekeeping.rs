@@ -2,7 +2,7 @@
 
 use super::{
     pump::{Application, Pump},
-    snapshots::Reached,
+    snapshots::Position,
     space::SpaceGuard,
     transport::Transport,
 };
@@ -35,7 +35,7 @@ pub(super) struct Housekeeping {
     /// measure outages.
     pub(super) leader: Option<NodeId>,
     /// The last known leader.
-    pub(super) led: Option<NodeId>,
+    pub(super) last_leader: Option<NodeId>,
     /// A hung service has been logged.
     pub(super) service_hangs: bool,
     /// The protocol warning that was logged last.
@@ -89,7 +89,7 @@ impl Housekeeping {
     }
 
     /// Makes the work due immediately.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn make_due(&mut self) {
         (self.dirty, self.due) = (true, Time::ZERO);
     }
 
@@ -111,7 +111,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         housekeeping.due = now + self.options.status_every;
         housekeeping.appended = self.records.bytes;
         housekeeping.leader = self.protocol.leader();
-        housekeeping.led = housekeeping.leader.or(housekeeping.led);
+        housekeeping.last_leader = housekeeping.leader.or(housekeeping.last_leader);
         match self.records.disk.reclaim(self.records.reports.group()) {
             Some(before) => self.shorten_log(now, before),
             // In a shared log, other groups may make the next snapshot due a moment later, so the
@@ -119,11 +119,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             None if !self.records.disk.is_shared() => self.housekeeping.log_is_short(),
             None => {}
         }
-        if let Some(snapshot_store) = &self.keeper {
+        if let Some(snapshot_store) = &self.snapshot_store {
             let (last, done) = self.reached();
-            while let Some(id) = self
-                .snapshot_dependency
-                .look(self.protocol.snapshot(), last, done)
+            while let Some(id) =
+                self.snapshot_dependency
+                    .update(self.protocol.snapshot(), last, done)
             {
                 snapshot_store.rests_on(id);
             }
@@ -134,20 +134,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     /// Returns the records and events that the protocol has produced, and those that are durable or
     /// handled by the service.
-    fn reached(&self) -> (Reached, Reached) {
+    fn reached(&self) -> (Position, Position) {
         let waiting = match &self.application {
             // This service handles events synchronously.
             Application::Together(_) => 0,
             Application::Apart(channel, _) => channel.waiting.load(SeqCst) as u64,
         };
         let pending_events = self.outbound.events.len() + self.effects.events.len();
-        let last = Reached {
+        let last = Position {
             record: self.effects.last(),
-            events: self.told + pending_events as u64,
+            events: self.events_delivered + pending_events as u64,
         };
-        let done = Reached {
+        let done = Position {
             record: self.gate.durable(),
-            events: self.told - waiting,
+            events: self.events_delivered - waiting,
         };
         (last, done)
     }

@@ -182,7 +182,7 @@ impl<M> Inbox<M> {
 
     /// For the pump: swaps the lanes that `reads` allows into the corresponding lanes of `batch`,
     /// if those are empty.
-    pub(super) fn take(&self, batch: &mut Taken<M>, reads: Reads) {
+    pub(super) fn take(&self, batch: &mut InputBatch<M>, reads: Reads) {
         let mut lanes = lock(&self.0.lanes);
         if reads != Reads::Nothing && batch.control.is_empty() {
             lanes.control.swap(&mut batch.control);
@@ -221,7 +221,7 @@ pub(super) enum Reads {
 
 /// The input that the pump has taken but not yet handled.
 #[derive(Debug)]
-pub(super) struct Taken<M> {
+pub(super) struct InputBatch<M> {
     pub(super) control: VecDeque<ReceivedMessage<M>>,
     pub(super) log: VecDeque<ReceivedMessage<M>>,
     pub(super) unreachable: SortedSet<NodeId>,
@@ -231,7 +231,7 @@ pub(super) struct Taken<M> {
     pub(super) bytes: u64,
 }
 
-impl<M> Default for Taken<M> {
+impl<M> Default for InputBatch<M> {
     fn default() -> Self {
         Self {
             control: VecDeque::new(),

@@ -12,9 +12,9 @@ use super::{
     event_count::{EventCount, lock},
     handle::Handle,
     housekeeping::Housekeeping,
-    inbox::{Inbox, Taken},
+    inbox::{Inbox, InputBatch},
     options::{Options, Placement},
-    outbound::{Outbound, Queued, Records},
+    outbound::{FlushState, Outbound, Records},
     pump::{Application, Pump},
     read_back::{EntryReader, LogMemory, recover},
     reports::Reports,
@@ -111,7 +111,7 @@ pub struct Running<A: Algorithm> {
     handle: Handle,
     inbox: Inbox<A::Message>,
     status: watch::Receiver<Status>,
-    led: watch::Receiver<(Epoch, Option<NodeId>)>,
+    leadership: watch::Receiver<(Epoch, Option<NodeId>)>,
     group: watch::Receiver<Option<Arc<Group>>>,
     rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     counters: Arc<Counters>,
@@ -182,7 +182,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     snapshots: Option<Snapshots>,
     context: &Context<'_>,
 ) -> Result<Running<A>, NodeError> {
-    let among = context.among;
+    let shared_load = context.among;
     let node = parts.node;
     let has_peers = parts.members.others(node).next().is_some();
     if let Some(reason) = parts.options.invalid_option(has_peers) {
@@ -215,7 +215,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         .get_or_init(|| (clock, parts.reports.clone()));
     let (stopping, resigns) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
     let (status, published) = watch::channel(Status::default());
-    let (led, leaders) = watch::channel((Epoch::ZERO, None));
+    let (leader_tx, leaders) = watch::channel((Epoch::ZERO, None));
     let service_wakeups = match options.placement {
         Placement::Together => Arc::clone(&wakeups),
         Placement::Apart => Arc::default(),
@@ -231,21 +231,23 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         &options,
     );
     let calls = Arc::clone(handle.calls());
-    let keeper = snapshots.as_ref().map(|snapshots| {
-        snapshots.reports.wakes(&service_wakeups);
+    let snapshot_store = snapshots.as_ref().map(|snapshots| {
+        snapshots.reports.register_wakeups(&service_wakeups);
         Arc::clone(&snapshots.keeper)
     });
-    let (told, group) = watch::channel(None);
+    let (group_tx, group) = watch::channel(None);
     let (timeout_updater, pace) =
         TimeoutUpdater::new::<A>(&parts.protocol, parts.members.clone(), node);
     let mut timeout_scaler = TimeoutScaler::new(pace, parts.members, group.clone());
-    timeout_scaler.among = among
+    timeout_scaler.shared_load = shared_load
         .filter(|_| A::CONTRACT == Contract::ReplicatedLog)
         .map(AwakeGroups::enter);
-    let reports = snapshots.as_ref().map(|kept| kept.reports.clone());
+    let reports = snapshots
+        .as_ref()
+        .map(|snapshots| snapshots.reports.clone());
     let runner = ServiceRunner::new(
         (service, snapshots),
-        told,
+        group_tx,
         Arc::clone(&calls),
         Arc::clone(&counters),
         clock,
@@ -256,14 +258,14 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         Placement::Apart => {
             let channel = Arc::new(ServiceChannel::new(Arc::clone(&wakeups), service_wakeups));
             let (shared, limit) = (Arc::clone(&channel), options.events_waiting);
-            let worker_permit = among.is_none().then(WorkerPermit::enter).flatten();
+            let worker_permit = shared_load.is_none().then(WorkerPermit::enter).flatten();
             let task = match worker_permit {
                 Some(worker_permit) => spawn(async move {
                     let _until_it_ends = worker_permit;
                     applier::run(runner, shared, limit).await;
                 }),
                 None => {
-                    let pool = among.map(|_| applier::Pool::current());
+                    let pool = shared_load.map(|_| applier::Pool::current());
                     spawn(applier::run_aside(runner, shared, limit, pool))
                 }
             };
@@ -282,12 +284,12 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         clock,
         outbound: Outbound {
             node,
-            home: Vec::new(),
+            loopback: Vec::new(),
             transport: parts.transport,
             events: Vec::new(),
             release: None,
             sent: 0,
-            queued: Queued::new(A::supersedes),
+            queued: FlushState::new(A::supersedes),
         },
         records: Records {
             disk: parts.disk,
@@ -297,35 +299,35 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         },
         entries,
         inbox: parts.inbox.clone(),
-        taken: Taken::default(),
+        input: InputBatch::default(),
         application,
         requests: Vec::new(),
         calls,
         counters: Arc::clone(&counters),
         status,
-        led,
+        leadership: leader_tx,
         options,
         stopping: Arc::clone(&stopping),
         resigns: Arc::clone(&resigns),
         is_resigning: false,
         wakeups: Arc::clone(&wakeups),
         housekeeping: Housekeeping::default(),
-        keeper,
+        snapshot_store,
         snapshot_dependency: SnapshotDependency::default(),
-        told: 0,
+        events_delivered: 0,
         reports: reports.clone(),
         inputs: 0,
         worked: false,
     };
-    let (ended, end) = watch::channel(None);
+    let (end_tx, end) = watch::channel(None);
     let pump = Box::new(pump);
     let pump = async move {
         let result = pump.run().await;
-        let told = match &result {
+        let published = match &result {
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
-        ended.send_replace(Some(told));
+        end_tx.send_replace(Some(published));
         result
     };
     Ok(Running {
@@ -333,7 +335,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         handle,
         inbox: parts.inbox,
         status: published,
-        led: leaders,
+        leadership: leaders,
         group,
         rosters: A::HAS_ROSTERS.then_some(followed_rosters),
         counters,
@@ -398,7 +400,7 @@ impl<A: Algorithm> Running<A> {
     pub fn watch(&self) -> Watch {
         Watch {
             status: self.status.clone(),
-            led: self.led.clone(),
+            leadership: self.leadership.clone(),
             counters: Arc::clone(&self.counters),
             timeouts: self.timeout_updater.watch(),
             reports: self.handle.calls().reports().clone(),
@@ -463,8 +465,8 @@ impl<A: Algorithm> Running<A> {
     /// The failure that stopped the node.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
         if let Some(pump) = &mut self.pump {
-            let ended = pump.await;
-            self.outcome = ended.unwrap_or(Err(NodeError::Panicked { task: "protocol" }));
+            let result = pump.await;
+            self.outcome = result.unwrap_or(Err(NodeError::Panicked { task: "protocol" }));
             self.pump = None;
         }
         self.outcome.clone()
@@ -489,7 +491,7 @@ impl<A: Algorithm> Running<A> {
         let mut end = self.end.clone();
         async move {
             match end.wait_for(Option::is_some).await {
-                Ok(ended) => ended.clone().unwrap_or(Ok(())),
+                Ok(result) => result.clone().unwrap_or(Ok(())),
                 Err(_) => Err(NodeError::Panicked { task: "protocol" }.to_string()),
             }
         }
@@ -522,7 +524,7 @@ impl<A: Algorithm> Drop for Running<A> {
 #[derive(Clone, Debug)]
 pub struct Watch {
     status: watch::Receiver<Status>,
-    led: watch::Receiver<(Epoch, Option<NodeId>)>,
+    leadership: watch::Receiver<(Epoch, Option<NodeId>)>,
     counters: Arc<Counters>,
     timeouts: Option<watch::Receiver<Timeouts>>,
     reports: Reports,
@@ -546,7 +548,7 @@ impl Watch {
     #[doc(hidden)]
     #[must_use]
     pub fn led(&self) -> watch::Receiver<(Epoch, Option<NodeId>)> {
-        self.led.clone()
+        self.leadership.clone()
     }
 
     /// The current values of the node's counters.

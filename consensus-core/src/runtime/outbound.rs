@@ -20,16 +20,16 @@ const RESERVED_BYTES: usize = 128;
 pub(super) struct Outbound<M, T, E> {
     pub(super) node: NodeId,
     /// Messages from this node to itself, handled in the next batch.
-    pub(super) home: Vec<M>,
+    pub(super) loopback: Vec<M>,
     pub(super) transport: T,
     pub(super) events: Vec<E>,
     pub(super) release: Option<Lsn>,
     pub(super) sent: u64,
-    pub(super) queued: Queued<M>,
+    pub(super) queued: FlushState<M>,
 }
 
 /// The state of the messages that have not been flushed.
-pub(super) struct Queued<M> {
+pub(super) struct FlushState<M> {
     /// Whether the transport holds messages that cannot wait.
     urgent: bool,
     /// Messages that can wait. They are withheld from the transport: if groups share its queues,
@@ -41,7 +41,7 @@ pub(super) struct Queued<M> {
     supersedes: fn(&M, &M) -> bool,
 }
 
-impl<M> Queued<M> {
+impl<M> FlushState<M> {
     pub(super) const fn new(supersedes: fn(&M, &M) -> bool) -> Self {
         Self {
             urgent: false,
@@ -93,7 +93,7 @@ impl<M: Wire, E, T: Transport<M>> Outlet<M, E> for Outbound<M, T, E> {
     #[inline]
     fn message(&mut self, to: NodeId, message: M) {
         if to == self.node {
-            return self.home.push(message);
+            return self.loopback.push(message);
         }
         if message.can_wait() {
             return self.queued.deferred.push((to, message));
@@ -174,12 +174,12 @@ mod tests {
     fn outbound(supersedes: fn(&Message, &Message) -> bool) -> Outbound<Message, Packets, ()> {
         Outbound {
             node: NodeId(1),
-            home: Vec::new(),
+            loopback: Vec::new(),
             transport: Packets::default(),
             events: Vec::new(),
             release: None,
             sent: 0,
-            queued: Queued::new(supersedes),
+            queued: FlushState::new(supersedes),
         }
     }
 

@@ -35,7 +35,7 @@ enum State {
 
 /// The data returned when a call completes.
 #[derive(Debug)]
-pub(super) struct Over {
+pub(super) struct CompletedCall {
     pub(super) waker: Option<Waker>,
     /// When the call was accepted, if it is timed.
     pub(super) accepted: Option<Instant>,
@@ -118,11 +118,11 @@ impl PendingCalls {
 
     /// For the service: stores the response. Returns `None` if the call has already completed.
     #[inline]
-    pub(super) fn answer(&mut self, id: CallId, response: Answer) -> Option<Over> {
+    pub(super) fn complete(&mut self, id: CallId, response: Answer) -> Option<CompletedCall> {
         let entry = self.entry(id)?;
         match &mut entry.state {
             State::Waiting(waker) => {
-                let completion = Over {
+                let completion = CompletedCall {
                     waker: waker.take(),
                     accepted: entry.accepted,
                 };
@@ -131,7 +131,7 @@ impl PendingCalls {
             }
             State::Abandoned => {
                 self.end(id);
-                Some(Over {
+                Some(CompletedCall {
                     waker: None,
                     accepted: None,
                 })
@@ -175,11 +175,11 @@ mod tests {
         let mut pending = PendingCalls::default();
         let old = pending.begin(None);
         assert!(pending.poll(old, Waker::noop()).is_none());
-        assert!(pending.answer(old, Answer::Unknown).is_some());
+        assert!(pending.complete(old, Answer::Unknown).is_some());
         assert_eq!(pending.poll(old, Waker::noop()), Some(Answer::Unknown));
         let new = pending.begin(None);
         assert_eq!(index(old), index(new));
-        assert!(pending.answer(old, Answer::Unknown).is_none());
+        assert!(pending.complete(old, Answer::Unknown).is_none());
         assert!(!pending.abandon(old) && !pending.release(old));
         assert_eq!(pending.waiting(), [new]);
     }
@@ -191,10 +191,10 @@ mod tests {
         assert!(pending.abandon(abandoned) && pending.abandon(answered));
         assert!(pending.waiting().is_empty());
         assert!(pending.release(abandoned) && !pending.release(abandoned));
-        assert!(pending.answer(answered, Answer::Unknown).is_some());
+        assert!(pending.complete(answered, Answer::Unknown).is_some());
         assert!(!pending.release(answered));
         let late_call = pending.begin(None);
-        assert!(pending.answer(late_call, Answer::Unknown).is_some());
+        assert!(pending.complete(late_call, Answer::Unknown).is_some());
         assert!(!pending.abandon(late_call), "the service has done with it");
         assert_eq!(pending.free.len(), pending.entries.len());
     }

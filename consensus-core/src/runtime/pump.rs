@@ -10,7 +10,7 @@ use super::{
     event_count::{EventCount, lock},
     handle::Calls,
     housekeeping::Housekeeping,
-    inbox::{Inbox, Reads, Taken},
+    inbox::{Inbox, InputBatch, Reads},
     invariants,
     node::NodeError,
     options::Options,
@@ -64,7 +64,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) records: Records,
     pub(super) entries: EntryReader,
     pub(super) inbox: Inbox<A::Message>,
-    pub(super) taken: Taken<A::Message>,
+    pub(super) input: InputBatch<A::Message>,
     pub(super) application: Application<A>,
     pub(super) requests: Vec<A::Request>,
     pub(super) calls: Arc<Calls>,
@@ -72,7 +72,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) status: watch::Sender<Status>,
     /// Publishes the epoch and its leader, separately from the status, because thousands of clients
     /// may be waiting for each group's next leader.
-    pub(super) led: watch::Sender<(Epoch, Option<NodeId>)>,
+    pub(super) leadership: watch::Sender<(Epoch, Option<NodeId>)>,
     pub(super) rosters: watch::Sender<Arc<[Roster]>>,
     /// The version of the rosters that were published last.
     pub(super) rosters_version: u64,
@@ -85,10 +85,10 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) is_resigning: bool,
     pub(super) wakeups: Arc<EventCount>,
     pub(super) housekeeping: Housekeeping,
-    pub(super) keeper: Option<Arc<dyn SnapshotKeeper>>,
+    pub(super) snapshot_store: Option<Arc<dyn SnapshotKeeper>>,
     pub(super) snapshot_dependency: SnapshotDependency,
     /// The total number of events passed to the service.
-    pub(super) told: u64,
+    pub(super) events_delivered: u64,
     pub(super) reports: Option<SnapshotReports>,
     /// The number of inputs in the last batch from peers, callers and the application.
     pub(super) inputs: usize,
@@ -330,10 +330,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let has_read = self.read_back()?;
         let durable = self.records.reports.durable();
         if self.records.reports.take_reclaim() {
-            self.housekeeping.hurry();
+            self.housekeeping.make_due();
         }
         let reads = self.reads();
-        self.inbox.take(&mut self.taken, reads);
+        self.inbox.take(&mut self.input, reads);
         let takes_calls = self.takes_calls(reads);
         let has_requests = match &mut self.application {
             Application::Together(runner) => {
@@ -343,7 +343,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 takes_calls && runner.take_calls()
             }
             Application::Apart(channel, _) => {
-                if channel.ended.load(SeqCst) {
+                if channel.has_ended.load(SeqCst) {
                     let broken = lock(&channel.broken).take();
                     return Err(broken.unwrap_or(NodeError::Panicked { task: "service" }));
                 }
@@ -359,10 +359,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         let is_due = |deadline: Option<Time>| deadline.is_some_and(|deadline| deadline <= now);
         let nothing_new = durable <= self.gate.durable()
-            && self.taken.control.is_empty()
-            && (self.taken.log.is_empty() || reads != Reads::Everything)
-            && self.taken.unreachable.is_empty()
-            && self.outbound.home.is_empty()
+            && self.input.control.is_empty()
+            && (self.input.log.is_empty() || reads != Reads::Everything)
+            && self.input.unreachable.is_empty()
+            && self.outbound.loopback.is_empty()
             && (self.requests.is_empty() || self.holds_requests())
             && !has_requests
             && !has_read
@@ -449,7 +449,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.is_resigning = true;
             *deadline = Some(now + hand_over_within(self.timeout_scaler.round_trip()));
             // Force a batch, which starts the transfer.
-            self.housekeeping.hurry();
+            self.housekeeping.make_due();
             return false;
         }
         is_drained
@@ -460,14 +460,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.durable(now, durable);
             self.worked = true;
         }
-        while let Some(node) = self.taken.unreachable.pop_first() {
+        while let Some(node) = self.input.unreachable.pop_first() {
             self.protocol
                 .handle(now, Input::Unreachable(node), &mut self.effects);
         }
         self.receive(now, reads);
         let earlier_requests = self.requests.len();
         if let Application::Together(runner) = &mut self.application {
-            self.inputs += runner.taken();
+            self.inputs += runner.fetched_calls();
             runner.handle_calls(now);
             runner.wake(now);
             self.requests.append(runner.requests());
@@ -521,11 +521,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     fn receive(&mut self, now: Time, reads: Reads) {
         let (me, mut budget) = (self.outbound.node, self.options.batch);
-        for message in mem::take(&mut self.outbound.home) {
+        for message in mem::take(&mut self.outbound.loopback) {
             let input = Input::Receive { from: me, message };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        let sizes = self.taken.log.iter().map(|(_, bytes, _)| u64::from(*bytes));
+        let sizes = self.input.log.iter().map(|(_, bytes, _)| u64::from(*bytes));
         let log_max = match reads {
             Reads::Everything => self.housekeeping.space.messages_max(sizes),
             _ => 0,
@@ -533,8 +533,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         self.inputs = 0;
         // Control messages use the batch's budget first, so that log traffic cannot starve them.
         for (lane, max) in [
-            (&mut self.taken.control, usize::MAX),
-            (&mut self.taken.log, log_max),
+            (&mut self.input.control, usize::MAX),
+            (&mut self.input.log, log_max),
         ] {
             let count = lane.len().min(budget).min(max);
             budget -= count;

@@ -52,7 +52,7 @@ struct RequestQueue {
 
 impl CommitIndexRequests {
     /// Requests the commit index. Returns `None` if the node stops first.
-    pub(super) async fn ask(&self) -> Option<Committed> {
+    pub(super) async fn request(&self) -> Option<Committed> {
         let (request, response) = oneshot::channel();
         self.put([request]);
         if let Some(service) = self.service.get() {
@@ -80,7 +80,7 @@ impl CommitIndexRequests {
     }
 
     /// Registers the service's waker.
-    pub(super) fn wakes(&self, service: Waker) {
+    pub(super) fn register_waker(&self, service: Waker) {
         // Set once, before the node runs.
         let _ = self.service.set(service);
     }
@@ -109,7 +109,7 @@ pub(super) struct Readiness {
 impl Readiness {
     /// Handles a leader change. `needs_noop` means that this node leads and has applied no entry of
     /// its epoch.
-    pub(super) fn owe(&mut self, now: Time, needs_noop: bool) {
+    pub(super) fn on_leader_change(&mut self, now: Time, needs_noop: bool) {
         self.noop_due_at = needs_noop.then(|| now + EMPTY_COMMAND_DELAY);
     }
 
@@ -166,7 +166,7 @@ impl Readiness {
 
     /// Handles a completed read. Returns whether it was a readiness read.
     #[inline]
-    pub(super) fn answered(&mut self, token: Token, index: Index) -> bool {
+    pub(super) fn on_read_ready(&mut self, token: Token, index: Index) -> bool {
         if self.reading.is_empty() {
             return false;
         }
@@ -270,9 +270,12 @@ mod tests {
             now = now + RETRY_DELAY;
         }
         let token = reads(&mut readiness, &index_requests, now);
-        assert!(!readiness.answered(Token(1), Index(4)), "a client's read");
+        assert!(
+            !readiness.on_read_ready(Token(1), Index(4)),
+            "a client's read"
+        );
         assert_eq!(response.try_recv(), Err(TryRecvError::Empty));
-        assert!(readiness.answered(token, Index(5)));
+        assert!(readiness.on_read_ready(token, Index(5)));
         assert_eq!(response.try_recv(), Ok(Committed::Through(Index(5))));
         assert_eq!(readiness.next_wake(&index_requests), None);
     }
@@ -319,7 +322,7 @@ mod tests {
     fn a_leader_without_an_entry_of_its_own_appends_one_once() {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
-        readiness.owe(at(1), true);
+        readiness.on_leader_change(at(1), true);
         assert_eq!(issued_requests(&mut readiness, &index_requests, at(2)), []);
         let appended =
             issued_requests(&mut readiness, &index_requests, at(1) + EMPTY_COMMAND_DELAY);

@@ -70,14 +70,14 @@ pub struct ReplicaWatch(Arc<Shared>);
 struct Shared {
     progress: watch::Sender<Progress>,
     listeners: Mutex<Listeners>,
-    questions: CommitIndexRequests,
+    commit_index_requests: CommitIndexRequests,
 }
 
 struct Listeners {
     now: Leadership,
     senders: Vec<mpsc::UnboundedSender<Leadership>>,
     /// The node has stopped.
-    ended: bool,
+    has_stopped: bool,
 }
 
 impl fmt::Debug for ReplicaWatch {
@@ -114,7 +114,7 @@ impl ReplicaWatch {
         let mut listeners = lock(&self.0.listeners);
         // Cannot fail: the receiver is still in scope.
         let _ = sender.send(listeners.now);
-        if !listeners.ended {
+        if !listeners.has_stopped {
             listeners.senders.push(sender);
         }
         Leaderships(receiver)
@@ -127,7 +127,7 @@ impl ReplicaWatch {
     /// may still lack entries that the same leader committed while the node was down.
     pub async fn wait_until_ready(&self) -> Option<Progress> {
         let ready = self.wait_until(Progress::is_ready).await?;
-        match self.0.questions.ask().await? {
+        match self.0.commit_index_requests.request().await? {
             Committed::OnlyLeaderKnows => Some(ready),
             Committed::Through(index) => {
                 let has_all = |now: &Progress| now.is_ready() && now.applied >= index;
@@ -141,14 +141,14 @@ impl ReplicaWatch {
         self.wait_until(|progress| progress.applied >= index).await
     }
 
-    async fn wait_until(&self, holds: impl Fn(&Progress) -> bool) -> Option<Progress> {
+    async fn wait_until(&self, condition: impl Fn(&Progress) -> bool) -> Option<Progress> {
         let mut progress = self.0.progress.subscribe();
         loop {
             let now = *progress.borrow_and_update();
-            if holds(&now) {
+            if condition(&now) {
                 return Some(now);
             }
-            if lock(&self.0.listeners).ended || progress.changed().await.is_err() {
+            if lock(&self.0.listeners).has_stopped || progress.changed().await.is_err() {
                 return None;
             }
         }
@@ -164,10 +164,10 @@ impl ReplicaWatch {
 
     fn end(&self) {
         let mut listeners = lock(&self.0.listeners);
-        listeners.ended = true;
+        listeners.has_stopped = true;
         listeners.senders.clear();
         drop(listeners);
-        self.0.questions.end();
+        self.0.commit_index_requests.end();
         self.0.progress.send_modify(|_| {});
     }
 }
@@ -218,9 +218,9 @@ impl<S: StateMachine + 'static> Replica<S> {
             listeners: Mutex::new(Listeners {
                 now: leadership,
                 senders: Vec::new(),
-                ended: false,
+                has_stopped: false,
             }),
-            questions: CommitIndexRequests::default(),
+            commit_index_requests: CommitIndexRequests::default(),
         }));
         let replica = Self {
             service: LogService::new(node, machine, limits),
@@ -245,7 +245,7 @@ impl<S: StateMachine + 'static> Replica<S> {
         self.service.machine_mut()
     }
 
-    fn tell(&mut self) {
+    fn publish_progress(&mut self) {
         if self.progress.epoch == self.progress.leadership.epoch {
             self.readiness.settle();
         }
@@ -259,7 +259,7 @@ where
     P: Protocol<Request = Request, Event = Event>,
 {
     fn woken_by(&mut self, waker: Waker) {
-        self.watch.0.questions.wakes(waker);
+        self.watch.0.commit_index_requests.register_waker(waker);
     }
 
     fn application_name(&self) -> &'static str {
@@ -285,9 +285,10 @@ where
                 self.service.event(now, event, out);
                 if leadership != self.progress.leadership {
                     self.progress.leadership = leadership;
-                    self.readiness.owe(now, leader == Some(self.node));
+                    self.readiness
+                        .on_leader_change(now, leader == Some(self.node));
                     self.watch.lead(leadership);
-                    self.tell();
+                    self.publish_progress();
                 }
             }
             Event::Committed(run) => {
@@ -298,23 +299,23 @@ where
                 }
                 self.service.event(now, Event::Committed(run), out);
                 (self.progress.applied, self.progress.epoch) = (applied, epoch);
-                self.tell();
+                self.publish_progress();
             }
-            Event::ReadReady { token, index } if self.readiness.answered(token, index) => {}
+            Event::ReadReady { token, index } if self.readiness.on_read_ready(token, index) => {}
             Event::Rejected {
                 token: Some(token),
                 ref reason,
             } if self.readiness.rejected(
                 (now, self.node),
                 (token, reason),
-                &self.watch.0.questions,
+                &self.watch.0.commit_index_requests,
             ) => {}
             event => self.service.event(now, event, out),
         }
     }
 
-    fn manage(&mut self, now: Time, id: CallId, what: Manage, out: &mut Outbox<P>) {
-        self.service.manage(now, id, what, out);
+    fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
+        self.service.manage(now, id, request, out);
     }
 
     fn snapshot(&mut self, now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
@@ -328,7 +329,7 @@ where
         {
             (self.progress.applied, self.progress.epoch) = (applied, epoch);
             self.sessions_max.store(self.service.sessions_max(), SeqCst);
-            self.tell();
+            self.publish_progress();
         }
     }
 
@@ -365,12 +366,14 @@ where
     }
 
     fn next_wake(&self) -> Option<Time> {
-        self.readiness.next_wake(&self.watch.0.questions)
+        self.readiness
+            .next_wake(&self.watch.0.commit_index_requests)
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
-        let questions = &self.watch.0.questions;
-        self.readiness.wake(now, questions, &mut out.requests);
+        let commit_index_requests = &self.watch.0.commit_index_requests;
+        self.readiness
+            .wake(now, commit_index_requests, &mut out.requests);
     }
 
     fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {

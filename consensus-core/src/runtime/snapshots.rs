@@ -126,7 +126,7 @@ impl SnapshotReports {
         }
     }
 
-    pub(super) fn wakes(&self, wakeups: &Arc<EventCount>) {
+    pub(super) fn register_wakeups(&self, wakeups: &Arc<EventCount>) {
         // Sharing the reports between two nodes would be a bug. The first node keeps them.
         let _ = self.0.wakeups.set(Arc::clone(wakeups));
     }
@@ -190,13 +190,13 @@ pub(super) struct SnapshotDependency {
     snapshot: Option<SnapshotId>,
     /// The node's position when the snapshot was first seen. The snapshot's record and all earlier
     /// events are at or before it.
-    since: Reached,
+    since: Position,
     is_reported: bool,
 }
 
 /// A position in a node's log records and in its protocol's events.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Reached {
+pub(super) struct Position {
     pub(super) record: Lsn,
     pub(super) events: u64,
 }
@@ -205,11 +205,11 @@ impl SnapshotDependency {
     /// `current` is the protocol's current snapshot, and `last` its current position. `done` is the
     /// position that is durable and that the service has handled. Returns the snapshot, once, when
     /// older ones may be deleted.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         current: Option<SnapshotId>,
-        last: Reached,
-        done: Reached,
+        last: Position,
+        done: Position,
     ) -> Option<SnapshotId> {
         // Finish the pending snapshot first. If each newer one replaced it, a service that always
         // lags would keep any from being reported.
@@ -235,31 +235,31 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_rested_on_once_its_record_is_durable_and_all_events_before_are_handled() {
-        let reached_at = |record, events| Reached {
+        let reached_at = |record, events| Position {
             record: Lsn(record),
             events,
         };
         let mut snapshot_dependency = SnapshotDependency::default();
         let id = Some(SnapshotId(7));
         assert_eq!(
-            snapshot_dependency.look(None, reached_at(3, 0), reached_at(3, 0)),
+            snapshot_dependency.update(None, reached_at(3, 0), reached_at(3, 0)),
             None
         );
         assert_eq!(
-            snapshot_dependency.look(id, reached_at(5, 2), reached_at(4, 2)),
+            snapshot_dependency.update(id, reached_at(5, 2), reached_at(4, 2)),
             None
         );
         assert_eq!(
-            snapshot_dependency.look(id, reached_at(9, 4), reached_at(5, 1)),
+            snapshot_dependency.update(id, reached_at(9, 4), reached_at(5, 1)),
             None
         );
         assert!(snapshot_dependency.is_waiting());
         assert_eq!(
-            snapshot_dependency.look(id, reached_at(9, 4), reached_at(5, 2)),
+            snapshot_dependency.update(id, reached_at(9, 4), reached_at(5, 2)),
             id
         );
         assert_eq!(
-            snapshot_dependency.look(id, reached_at(9, 4), reached_at(9, 4)),
+            snapshot_dependency.update(id, reached_at(9, 4), reached_at(9, 4)),
             None
         );
         assert!(!snapshot_dependency.is_waiting());
@@ -271,11 +271,11 @@ mod tests {
     fn old_snapshots_go_while_the_service_lags() {
         let mut snapshot_dependency = SnapshotDependency::default();
         let warnings = (1..=10).filter_map(|lsn| {
-            let reached = |events| Reached {
+            let reached = |events| Position {
                 record: Lsn(lsn),
                 events,
             };
-            snapshot_dependency.look(Some(SnapshotId(lsn.into())), reached(lsn + 2), reached(lsn))
+            snapshot_dependency.update(Some(SnapshotId(lsn.into())), reached(lsn + 2), reached(lsn))
         });
         assert_eq!(warnings.count(), 3);
     }

@@ -147,7 +147,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             let permanent = permanent + disk.backlog() as u64;
             Claim {
                 temporary,
-                lasting: permanent,
+                permanent,
             }
         });
         let balance = reports
@@ -186,7 +186,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_newly_taken =
             !mem::replace(&mut guard.was_taken, balance.is_taken) && balance.is_taken;
         if (is_retry || is_newly_taken)
-            && let Some(snapshot_store) = &self.keeper
+            && let Some(snapshot_store) = &self.snapshot_store
         {
             snapshot_store.free_space(self.protocol.snapshot());
         }

@@ -3,7 +3,7 @@
 use super::{
     Inbox, NodeError, NodeParts, Options, Placement, Reports, Running, Transport, cluster, inbox,
     start,
-    toy::{Door, Message, Record, Toy},
+    toy::{Blocker, Message, Record, Toy},
 };
 use crate::{
     Boot, ClientId, GroupId, Lsn, Members, NodeId, Sequence, Wire,
@@ -43,10 +43,10 @@ fn call(node: &Running<Toy>, text: &str) -> super::Reply {
 }
 
 fn three(options: &Options) -> Vec<Running<Toy>> {
-    cluster::<Toy>(3, &Door::default(), options).expect("starts")
+    cluster::<Toy>(3, &Blocker::default(), options).expect("starts")
 }
 
-fn apart() -> Options {
+fn separate_task_options() -> Options {
     Options {
         placement: Placement::Apart,
         ..Options::default()
@@ -88,7 +88,7 @@ async fn every_call_completes_with_the_service_on_the_pumps_task() {
 
 #[tokio::test(start_paused = true)]
 async fn every_call_completes_with_the_service_on_its_own_task() {
-    every_call_of_many_clients_completes(apart()).await;
+    every_call_of_many_clients_completes(separate_task_options()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +103,7 @@ async fn every_call_completes_when_a_batch_holds_one_input() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_completes_on_several_threads() {
     every_call_of_many_clients_completes(Options::default()).await;
-    every_call_of_many_clients_completes(apart()).await;
+    every_call_of_many_clients_completes(separate_task_options()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -174,7 +174,7 @@ async fn options_with_which_a_node_would_do_nothing_are_rejected() {
         },
     );
     for (options, name) in [(batch, "`batch`"), (inbox_messages, "`inbox_messages`")] {
-        let error = cluster::<Toy>(3, &Door::default(), &options).map(drop);
+        let error = cluster::<Toy>(3, &Blocker::default(), &options).map(drop);
         let error = error.expect_err("it would hang").to_string();
         assert!(error.contains(name), "{error}");
     }
@@ -199,7 +199,7 @@ async fn until_open(node: &Running<Toy>, calls: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn a_dropped_reply_abandons_the_call() {
-    for options in [Options::default(), apart()] {
+    for options in [Options::default(), separate_task_options()] {
         let nodes = three(&options);
         let reply = call(&nodes[0], "later");
         // Until the service has seen it.
@@ -218,7 +218,7 @@ async fn a_dropped_reply_abandons_the_call() {
 
 #[tokio::test(start_paused = true)]
 async fn a_service_is_woken_at_its_moment() {
-    for options in [Options::default(), apart()] {
+    for options in [Options::default(), separate_task_options()] {
         let nodes = three(&options);
         let before = tokio::time::Instant::now();
         assert_eq!(call(&nodes[0], "later").await, Answer::Done(body("later")));
@@ -245,7 +245,7 @@ async fn an_idle_node_sleeps() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
-    for options in [Options::default(), apart()] {
+    for options in [Options::default(), separate_task_options()] {
         let mut nodes = three(&options);
         for node in nodes.drain(1..) {
             node.shutdown().await.expect("stops in order");
@@ -265,7 +265,7 @@ async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
 
 #[tokio::test(start_paused = true)]
 async fn a_panic_of_the_service_stops_its_node_and_no_other() {
-    for options in [Options::default(), apart()] {
+    for options in [Options::default(), separate_task_options()] {
         let mut nodes = three(&options);
         let panic = call(&nodes[0], "panic");
         assert_eq!(panic.await, Answer::Unknown);
@@ -293,8 +293,8 @@ async fn a_service_that_blocks_does_not_delay_agreement_on_one_thread() {
     reason = "the service must block meanwhile"
 )]
 async fn a_blocked_service_does_not_delay_agreement() {
-    let blocker = Door::default();
-    let mut nodes = cluster::<Toy>(3, &blocker, &apart()).expect("starts");
+    let blocker = Blocker::default();
+    let mut nodes = cluster::<Toy>(3, &blocker, &separate_task_options()).expect("starts");
     // Two are left, so that the blocked one is needed for a majority.
     nodes.remove(2).shutdown().await.expect("stops in order");
     let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
@@ -318,8 +318,8 @@ async fn a_blocked_service_does_not_delay_agreement() {
 )]
 #[tokio::test(start_paused = true)]
 async fn a_service_that_does_not_return_does_not_block_shutdown() {
-    let blocker = Door::default();
-    let mut nodes = cluster::<Toy>(1, &blocker, &apart()).expect("starts");
+    let blocker = Blocker::default();
+    let mut nodes = cluster::<Toy>(1, &blocker, &separate_task_options()).expect("starts");
     let node = nodes.remove(0);
     let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let mut blocked = Box::pin(call(&node, "block"));

@@ -127,7 +127,7 @@ pub(super) struct TimeoutScaler {
     initial_members: Members,
     group: watch::Receiver<Option<Arc<Group>>>,
     /// `None` if the group is the only one on its node, or is not a replicated log.
-    pub(super) among: Option<AwakeRegistration>,
+    pub(super) shared_load: Option<AwakeRegistration>,
     paths: Vec<Path>,
     due: Time,
     factor: f64,
@@ -154,7 +154,7 @@ impl TimeoutScaler {
             pace,
             initial_members,
             group,
-            among: None,
+            shared_load: None,
             paths: Vec::new(),
             due: Time::ZERO,
             factor: 1.0,
@@ -179,7 +179,7 @@ impl TimeoutScaler {
     /// Records whether the group is awake. Called after each batch.
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
-        if let Some(shared_load) = &mut self.among {
+        if let Some(shared_load) = &mut self.shared_load {
             shared_load.set_awake(is_awake);
             if !is_awake {
                 self.period_factor = 1.0;
@@ -202,12 +202,12 @@ impl TimeoutScaler {
     ) -> Option<TooShort> {
         self.due = now + SAMPLE_INTERVAL;
         let pace = self.pace.as_mut()?;
-        if pace.look(now) {
+        if pace.poll_change(now) {
             // The new value may be too short as well.
             (self.too_long, self.warned) = (None, false);
         }
         let timeouts = pace.timeouts();
-        let shared_load = self.among.as_mut();
+        let shared_load = self.shared_load.as_mut();
         let queue = shared_load.map_or(Duration::ZERO, |shared_load| shared_load.queue(now));
         let factor =
             |round_trip: Duration| timeouts.stretch((round_trip + queue).min(ROUND_TRIP_MAX));
@@ -276,8 +276,11 @@ impl TimeoutScaler {
 
     /// Scales a timeout by the operator's setting and the measured round trip.
     #[inline]
-    pub(super) fn of(&self, wait: Duration) -> Duration {
-        let pace = self.pace.as_ref().map_or(1.0, ConfiguredTimeouts::waits);
+    pub(super) fn scale_timeout(&self, wait: Duration) -> Duration {
+        let pace = self
+            .pace
+            .as_ref()
+            .map_or(1.0, ConfiguredTimeouts::timeout_factor);
         times(wait, pace * self.factor)
     }
 
@@ -339,20 +342,20 @@ mod tests {
     #[test]
     fn the_slowest_voter_counts_from_the_first_measurement_on() {
         let mut scaler = new_scaler(ELECTION.stretched_when(true));
-        assert_eq!(scaler.of(ms(150)), ms(150));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
         scaler.measure(Time::ZERO, &[NEAR]);
-        assert_eq!(scaler.of(ms(150)), ms(150));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
         // Node 9 is not a member, so its round trip does not count.
         let measured = [NEAR, (NodeId(3), ms(600)), (NodeId(9), ms(900))];
         scaler.measure(Time::ZERO, &measured);
-        assert_eq!(scaler.of(ms(150)), ms(1_800));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800));
         // Node 3 has failed, so the timeouts need not allow for it.
         scaler.measure(Time::ZERO, &[NEAR]);
-        assert_eq!(scaler.of(ms(150)), ms(150));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
         // No peer is connected any more.
         scaler.measure(Time::ZERO, &[(NodeId(3), ms(600))]);
         scaler.measure(Time::ZERO, &[]);
-        assert_eq!(scaler.of(ms(150)), ms(1_800));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800));
     }
 
     #[test]
@@ -360,12 +363,12 @@ mod tests {
         let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
         pass(&mut scaler, &mut now, ms(3_000), ms(2));
         pass(&mut scaler, &mut now, ms(400), ms(600));
-        assert_eq!(scaler.of(ms(150)), ms(150), "a burst");
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150), "a burst");
         pass(&mut scaler, &mut now, ms(1_000), ms(2));
         pass(&mut scaler, &mut now, ms(1_100), ms(600));
-        assert_eq!(scaler.of(ms(150)), ms(1_800), "another way");
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800), "another way");
         pass(&mut scaler, &mut now, ms(100), ms(2));
-        assert_eq!(scaler.of(ms(150)), ms(150), "short again");
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150), "short again");
     }
 
     /// A quiesced leader sets no timers and samples no round trips. It used to step down at the
@@ -376,7 +379,7 @@ mod tests {
         pass(&mut scaler, &mut now, ms(3_000), ms(10));
         now = now + Duration::from_secs(3_600);
         pass(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(600));
-        assert_eq!(scaler.of(ms(150)), ms(1_800));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800));
     }
 
     #[test]
@@ -390,7 +393,11 @@ mod tests {
                 now = now + ms(sync);
                 scaler.on_synced(now, written);
                 scaler.measure(now, &[(NodeId(2), Duration::ZERO)]);
-                assert_eq!(scaler.of(ms(150)), wait, "{timeouts:?} after {sync} ms");
+                assert_eq!(
+                    scaler.scale_timeout(ms(150)),
+                    wait,
+                    "{timeouts:?} after {sync} ms"
+                );
             }
         }
     }
@@ -402,7 +409,7 @@ mod tests {
         scaler.on_synced(at(500), at(0));
         scaler.on_synced(at(505), at(10));
         scaler.measure(at(505), &[NEAR]);
-        assert_eq!(scaler.of(ms(150)), ms(150));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
     }
 
     #[test]
@@ -412,9 +419,9 @@ mod tests {
         scaler.on_synced(at(200), at(0));
         scaler.on_synced(at(400), at(200));
         scaler.measure(at(400), &round_trips);
-        assert_eq!(scaler.of(ms(150)), ms(1_050));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(1_050));
         scaler.measure(at(400) + SYNC_SAMPLE_TTL, &round_trips);
-        assert_eq!(scaler.of(ms(150)), ms(150));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
     }
 
     #[test]
@@ -439,7 +446,7 @@ mod tests {
     #[test]
     fn many_groups_that_are_awake_stretch_default_timeouts_and_heartbeats() {
         let scaled_timeouts =
-            |scaler: &TimeoutScaler| (scaler.of(ms(150)), scaler.of_period(ms(50)));
+            |scaler: &TimeoutScaler| (scaler.scale_timeout(ms(150)), scaler.of_period(ms(50)));
         let unscaled = (ms(150), ms(50));
         for (timeouts, crowded) in [
             (ELECTION.stretched_when(true), (ms(3_000), ms(1_000))),
@@ -447,12 +454,12 @@ mod tests {
         ] {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             let all = AwakeGroups::default();
-            scaler.among = Some(all.enter());
+            scaler.shared_load = Some(all.enter());
             let mut others: Vec<_> = (0..5_000).map(|_| all.enter()).collect();
             // This must hold before any peer is connected, or all groups would send their first
             // attempts as soon as one is.
             scaler.measure(now, &[]);
-            assert_eq!(scaler.of(ms(150)), crowded.0);
+            assert_eq!(scaler.scale_timeout(ms(150)), crowded.0);
             now = now + SAMPLE_INTERVAL;
             let notices = pass(&mut scaler, &mut now, ms(5_000), ms(1));
             assert!(notices.is_empty(), "no link is too slow");
@@ -472,7 +479,7 @@ mod tests {
     fn a_queue_stretches_no_further_than_a_bound() {
         let (mut scaler, mut now) = (new_scaler(ELECTION.stretched_when(true)), Time::ZERO);
         let notices = pass(&mut scaler, &mut now, ms(5_000), ms(30_000));
-        assert_eq!(scaler.of(ms(150)), ms(6_000));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(6_000));
         assert_eq!(notices.len(), 1);
     }
 
@@ -480,7 +487,7 @@ mod tests {
     fn a_timeout_that_somebody_has_set_is_kept_and_named_once_when_it_is_too_short() {
         let (mut scaler, mut now) = (new_scaler(ELECTION), Time::ZERO);
         let notices = pass(&mut scaler, &mut now, ms(10_000), ms(600));
-        assert_eq!(scaler.of(ms(150)), ms(150));
+        assert_eq!(scaler.scale_timeout(ms(150)), ms(150));
         let notices: Vec<_> = notices.iter().map(ToString::to_string).collect();
         assert_eq!(
             notices,

@@ -147,7 +147,7 @@ impl ConfiguredTimeouts {
     }
 
     /// Checks for a change. Returns whether different timeouts have taken effect.
-    pub(super) fn look(&mut self, now: Time) -> bool {
+    pub(super) fn poll_change(&mut self, now: Time) -> bool {
         let requested = *self.requested.borrow();
         if requested == self.timeouts {
             self.shorten_at = None;
@@ -179,7 +179,7 @@ impl ConfiguredTimeouts {
     }
 
     /// The factor for timeouts.
-    pub(super) const fn waits(&self) -> f64 {
+    pub(super) const fn timeout_factor(&self) -> f64 {
         self.timeout_factor
     }
 
@@ -210,38 +210,38 @@ mod tests {
     #[test]
     fn a_longer_timeout_is_in_force_immediately_and_heartbeats_stay_as_frequent() {
         let (operator, mut pace) = running(150);
-        assert!(!pace.look(Time::ZERO));
+        assert!(!pace.poll_change(Time::ZERO));
         operator.send_replace(set(600));
-        assert!(pace.look(Time::ZERO));
-        assert_eq!((pace.waits(), pace.periods()), (4.0, 1.0));
-        assert!(!pace.look(Time::ZERO));
-        assert_eq!((pace.waits(), pace.periods()), (4.0, 1.0));
+        assert!(pace.poll_change(Time::ZERO));
+        assert_eq!((pace.timeout_factor(), pace.periods()), (4.0, 1.0));
+        assert!(!pace.poll_change(Time::ZERO));
+        assert_eq!((pace.timeout_factor(), pace.periods()), (4.0, 1.0));
     }
 
     #[test]
     fn a_shorter_timeout_waits_for_the_other_nodes_and_heartbeats_do_not() {
         let (operator, mut pace) = running(600);
         operator.send_replace(set(150));
-        assert!(!pace.look(Time::ZERO));
-        assert_eq!((pace.waits(), pace.periods()), (1.0, 0.25));
-        assert!(!pace.look(Time::ZERO + SHORTENS_AFTER / 2));
-        assert!(pace.look(Time::ZERO + SHORTENS_AFTER));
-        assert_eq!((pace.waits(), pace.periods()), (0.25, 0.25));
+        assert!(!pace.poll_change(Time::ZERO));
+        assert_eq!((pace.timeout_factor(), pace.periods()), (1.0, 0.25));
+        assert!(!pace.poll_change(Time::ZERO + SHORTENS_AFTER / 2));
+        assert!(pace.poll_change(Time::ZERO + SHORTENS_AFTER));
+        assert_eq!((pace.timeout_factor(), pace.periods()), (0.25, 0.25));
     }
 
     #[test]
     fn a_shorter_timeout_that_is_taken_back_never_comes_into_force() {
         let (operator, mut pace) = running(600);
         operator.send_replace(set(150));
-        pace.look(Time::ZERO);
+        pace.poll_change(Time::ZERO);
         operator.send_replace(set(600));
-        assert!(!pace.look(Time::ZERO + SHORTENS_AFTER));
-        assert_eq!((pace.waits(), pace.periods()), (1.0, 1.0));
+        assert!(!pace.poll_change(Time::ZERO + SHORTENS_AFTER));
+        assert_eq!((pace.timeout_factor(), pace.periods()), (1.0, 1.0));
         // The delay starts over.
         operator.send_replace(set(300));
-        assert!(!pace.look(Time::ZERO + SHORTENS_AFTER));
-        assert!(pace.look(Time::ZERO + 2 * SHORTENS_AFTER));
-        assert_eq!(pace.waits(), 0.5);
+        assert!(!pace.poll_change(Time::ZERO + SHORTENS_AFTER));
+        assert!(pace.poll_change(Time::ZERO + 2 * SHORTENS_AFTER));
+        assert_eq!(pace.timeout_factor(), 0.5);
     }
 
     #[test]
@@ -249,9 +249,9 @@ mod tests {
         let (operator, mut pace) = running(150);
         for (to, factor) in [(450, 3.0), (150, 1.0)] {
             operator.send_replace(set(to));
-            pace.look(Time::ZERO);
-            pace.look(Time::ZERO + SHORTENS_AFTER);
-            assert_eq!(pace.waits(), factor);
+            pace.poll_change(Time::ZERO);
+            pace.poll_change(Time::ZERO + SHORTENS_AFTER);
+            assert_eq!(pace.timeout_factor(), factor);
             assert_eq!(pace.timeouts().value(), ms(to));
         }
     }

@@ -145,18 +145,18 @@ impl Protocol for Toy {
 impl Algorithm for Toy {
     const NAME: &'static str = "toy";
     const CONTRACT: Contract = Contract::Register;
-    type Options = Door;
+    type Options = Blocker;
     type Service = Echo;
     type Invariants = NoInvariants;
 
-    fn config(_: &Door, members: &Members, node: NodeId) -> Result<Self::Config, String> {
+    fn config(_: &Blocker, members: &Members, node: NodeId) -> Result<Self::Config, String> {
         if !members.contains(node) {
             return Err("the node is not a member".into());
         }
         Ok((members.clone(), node))
     }
 
-    fn service(blocker: &Door, _: &Members, _: NodeId, _: Boot) -> Echo {
+    fn service(blocker: &Blocker, _: &Members, _: NodeId, _: Boot) -> Echo {
         Echo {
             blocker: Arc::clone(blocker),
             ..Echo::default()
@@ -169,8 +169,8 @@ impl Algorithm for Toy {
         self.waiting.is_empty() || self.waiting.values().any(is_next)
     }
 
-    fn draw(_: &Members, _: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Door {
-        Door::default()
+    fn draw(_: &Members, _: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Blocker {
+        Blocker::default()
     }
 
     fn can_wait(event: &CallId) -> bool {
@@ -183,7 +183,7 @@ impl Algorithm for Toy {
 }
 
 /// The lock on which a service blocks when asked to.
-pub(super) type Door = Arc<Mutex<()>>;
+pub(super) type Blocker = Arc<Mutex<()>>;
 
 /// Echoes a call's body once it is stored, with these exceptions:
 ///
@@ -194,7 +194,7 @@ pub(super) type Door = Arc<Mutex<()>>;
 /// - `later` gets its response after a second.
 #[derive(Default)]
 pub(super) struct Echo {
-    blocker: Door,
+    blocker: Blocker,
     open: BTreeMap<CallId, Bytes>,
     deferred: Option<(Time, CallId)>,
 }

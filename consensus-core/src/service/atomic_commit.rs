@@ -148,7 +148,7 @@ impl CommitService {
         self.vote(out);
     }
 
-    fn ended<P: Protocol>(
+    fn on_ended<P: Protocol>(
         &mut self,
         token: Token,
         transaction: Transaction,
@@ -164,7 +164,7 @@ impl CommitService {
             atomic_commit::Outcome::Commit => Outcome::Committed { transaction },
             atomic_commit::Outcome::Abort => Outcome::Aborted {
                 transaction,
-                reason: words(reason),
+                reason: abort_text(reason),
             },
         };
         out.answer(id, Answer::Done(encode(&outcome)));
@@ -212,9 +212,9 @@ where
             }
             // No request of an operator is also a valid operation.
             Err(_) => match Ask::decode(call.body) {
-                Ok(ask) => {
+                Ok(request) => {
                     self.operator
-                        .handle(call.id, &ask, &mut self.waiting, |_, _| false, out)
+                        .handle(call.id, &request, &mut self.waiting, |_, _| false, out)
                 }
                 Err(_) => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
             },
@@ -249,7 +249,7 @@ where
                 outcome,
                 reason,
             } => {
-                self.ended(token, transaction, outcome, reason, out);
+                self.on_ended(token, transaction, outcome, reason, out);
             }
             Event::Rejected { token, reason } => {
                 self.waiting.reject(token, reason, self.coordinator, out);
@@ -291,7 +291,7 @@ where
 }
 
 /// The reason for an abort, as text for the response to the client.
-pub(super) fn words(reason: AbortReason) -> Bytes {
+pub(super) fn abort_text(reason: AbortReason) -> Bytes {
     match reason {
         AbortReason::VotedNo { reason, .. } => reason,
         AbortReason::Timeout { node } => format!("timeout: node {node} has not voted").into(),

@@ -117,7 +117,7 @@ impl fmt::Debug for dyn Checker {
 mod tests {
     use super::*;
 
-    fn of(ordered: &'static [&str], unordered: &'static [&str]) -> u64 {
+    fn checksum_of(ordered: &'static [&str], unordered: &'static [&str]) -> u64 {
         let checksum = Checksum::deferred(move |digest| {
             for field in ordered {
                 digest.write(field.as_bytes())?;
@@ -132,15 +132,18 @@ mod tests {
 
     #[test]
     fn boundaries_and_repeats_count_but_the_order_of_unordered_items_does_not() {
-        assert_ne!(of(&["ab", "c"], &[]), of(&["a", "bc"], &[]));
-        assert_eq!(of(&[], &["a", "b"]), of(&[], &["b", "a"]));
-        assert_ne!(of(&[], &["a", "a"]), of(&[], &[]));
+        assert_ne!(
+            checksum_of(&["ab", "c"], &[]),
+            checksum_of(&["a", "bc"], &[])
+        );
+        assert_eq!(checksum_of(&[], &["a", "b"]), checksum_of(&[], &["b", "a"]));
+        assert_ne!(checksum_of(&[], &["a", "a"]), checksum_of(&[], &[]));
     }
 
     /// Replicas of different releases compare their checksums.
     #[test]
     fn the_checksum_never_changes() {
-        assert_eq!(of(&["a"], &["b"]), 0x7b5a_9a18_a308_643b);
+        assert_eq!(checksum_of(&["a"], &["b"]), 0x7b5a_9a18_a308_643b);
     }
 
     #[test]

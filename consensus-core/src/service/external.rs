@@ -6,7 +6,7 @@
 
 use super::{
     Answer, Call, CallId, Outbox, Refusal, Service,
-    atomic_commit::{REMEMBERS_NO_CALLS, words},
+    atomic_commit::{REMEMBERS_NO_CALLS, abort_text},
     in_doubt::OperatorRequests,
     waiting::Waiting,
 };
@@ -249,12 +249,17 @@ impl<R: Resource> ExternalService<R> {
         }
     }
 
-    fn ask<P: Protocol<Request = Request>>(&mut self, id: CallId, ask: Ask, out: &mut Outbox<P>) {
-        let Ask::Begin { work } = ask else {
+    fn handle_request<P: Protocol<Request = Request>>(
+        &mut self,
+        id: CallId,
+        request: Ask,
+        out: &mut Outbox<P>,
+    ) {
+        let Ask::Begin { work } = request else {
             let settle = |transaction, outcome| self.resource.settle(transaction, outcome);
             return self
                 .operator
-                .handle(id, &ask, &mut self.waiting, settle, out);
+                .handle(id, &request, &mut self.waiting, settle, out);
         };
         match self.waiting.enter(id, &work) {
             Some(token) => out.requests.push(Request::Begin { token, work }),
@@ -262,9 +267,9 @@ impl<R: Resource> ExternalService<R> {
         }
     }
 
-    fn answer<P: Protocol>(&mut self, token: Token, told: &Told, out: &mut Outbox<P>) {
+    fn respond<P: Protocol>(&mut self, token: Token, response: &Told, out: &mut Outbox<P>) {
         if let Some(id) = self.waiting.end(token) {
-            out.answer(id, Answer::Done(encode(told)));
+            out.answer(id, Answer::Done(encode(response)));
         }
     }
 }
@@ -291,7 +296,7 @@ where
             return out.answer(call.id, Answer::Done(opened));
         }
         match Ask::decode(call.body) {
-            Ok(ask) => self.ask(call.id, ask, out),
+            Ok(request) => self.handle_request(call.id, request, out),
             Err(_) => out.answer(call.id, Answer::Refused(Refusal::Malformed)),
         }
     }
@@ -317,17 +322,17 @@ where
                 outcome,
                 reason,
             } => {
-                let told = match outcome {
+                let response = match outcome {
                     Outcome::Commit => Told::Committed { transaction },
                     Outcome::Abort => Told::Aborted {
                         transaction,
-                        reason: words(reason),
+                        reason: abort_text(reason),
                     },
                 };
-                self.answer(token, &told, out);
+                self.respond(token, &response, out);
             }
             Event::Forgotten { token, transaction } => {
-                self.answer(token, &Told::Forgotten { transaction }, out);
+                self.respond(token, &Told::Forgotten { transaction }, out);
             }
             Event::InDoubt {
                 token,

@@ -35,18 +35,18 @@ impl OperatorRequests {
     pub(super) fn handle<P: Protocol<Request = Request>>(
         &mut self,
         id: CallId,
-        ask: &Ask,
+        request: &Ask,
         waiting: &mut Waiting,
         settle: impl FnOnce(Transaction, Outcome) -> bool,
         out: &mut Outbox<P>,
     ) {
-        let request = match *ask {
+        let request = match *request {
             Ask::Begin { .. } => return out.answer(id, Answer::Refused(Refusal::Malformed)),
             Ask::Inquire { .. } | Ask::ListInDoubt {} => {
                 let Some(token) = waiting.enter(id, &[]) else {
                     return out.answer(id, Answer::Refused(Refusal::Busy));
                 };
-                return out.requests.push(match *ask {
+                return out.requests.push(match *request {
                     Ask::Inquire { transaction } => Request::Inquire { token, transaction },
                     _ => Request::ListInDoubt { token },
                 });

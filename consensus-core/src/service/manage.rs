@@ -25,7 +25,7 @@ pub enum Manage {
 
 impl Manage {
     /// Encodes the result of a transfer.
-    pub(crate) fn led_by(leader: NodeId) -> Bytes {
+    pub(crate) fn encode_leader(leader: NodeId) -> Bytes {
         done(leader)
     }
 
@@ -63,7 +63,7 @@ impl Group {
     }
 
     /// Whether the membership reflects `change`.
-    pub(crate) fn shows(&self, change: &MemberChange) -> bool {
+    pub(crate) fn reflects(&self, change: &MemberChange) -> bool {
         match change {
             MemberChange::AddLearner(member) => self.member(member.node) == Some(member),
             MemberChange::Promote(node) => self.is_voter(*node),
@@ -82,7 +82,7 @@ impl Group {
 struct Pending {
     id: CallId,
     token: Token,
-    what: Manage,
+    request: Manage,
     /// The newest membership at the time of the request.
     since: Index,
 }
@@ -101,17 +101,17 @@ impl Manager {
         self.group.is_settled
     }
 
-    pub(super) fn ask<P: Protocol<Request = Request>>(
+    pub(super) fn submit<P: Protocol<Request = Request>>(
         &mut self,
         id: CallId,
         token: Token,
-        what: Manage,
+        request: Manage,
         out: &mut Outbox<P>,
     ) {
         if self.pending.is_some() {
             return out.answer(id, Answer::Refused(Refusal::ChangePending));
         }
-        out.requests.push(match &what {
+        out.requests.push(match &request {
             Manage::Change(changes) => Request::ChangeMembers {
                 token,
                 changes: changes.clone(),
@@ -121,7 +121,7 @@ impl Manager {
         self.pending = Some(Pending {
             id,
             token,
-            what,
+            request,
             since: self.group.index,
         });
     }
@@ -151,10 +151,10 @@ impl Manager {
         }
         group.is_settled = true;
         out.group = Some(Box::new(group.clone()));
-        let shown = self.pending.take_if(|pending| match &pending.what {
+        let shown = self.pending.take_if(|pending| match &pending.request {
             Manage::Change(changes) => {
                 let mut changes = changes.iter();
-                group.index > pending.since && changes.all(|change| group.shows(change))
+                group.index > pending.since && changes.all(|change| group.reflects(change))
             }
             Manage::Transfer(_) => false,
         });
@@ -173,7 +173,7 @@ impl Manager {
     }
 
     /// Handles a leader change at node `me`, which has applied the entries up to `applied`.
-    pub(super) fn led<P: Protocol>(
+    pub(super) fn on_leader_change<P: Protocol>(
         &mut self,
         leader: Option<NodeId>,
         (me, applied): (NodeId, Index),
@@ -182,7 +182,7 @@ impl Manager {
         let Some(pending) = &self.pending else {
             return;
         };
-        let answer = match (&pending.what, leader) {
+        let response = match (&pending.request, leader) {
             (Manage::Change(_), _) if leader == Some(me) => return,
             (Manage::Change(_), _) if self.has_lost_vote(me, applied) => return,
             // The change's entry may or may not survive.
@@ -190,13 +190,13 @@ impl Manager {
             (Manage::Transfer(_), None) => return,
             (Manage::Transfer(to), Some(leader)) => {
                 if *to == Some(leader) || (to.is_none() && leader != me) {
-                    Answer::Done(Manage::led_by(leader))
+                    Answer::Done(Manage::encode_leader(leader))
                 } else {
                     Answer::Refused(Refusal::TransferFailed)
                 }
             }
         };
-        out.answer(pending.id, answer);
+        out.answer(pending.id, response);
         self.pending = None;
     }
 
@@ -229,9 +229,9 @@ impl Manager {
     }
 }
 
-fn done(what: impl Field) -> Bytes {
+fn done(result: impl Field) -> Bytes {
     let mut bytes = Vec::new();
-    what.put(&mut bytes);
+    result.put(&mut bytes);
     bytes.into()
 }
 

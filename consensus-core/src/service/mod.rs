@@ -155,8 +155,8 @@ impl<P: Protocol> Default for Outbox<P> {
 
 impl<P: Protocol> Outbox<P> {
     /// Responds to a call.
-    pub fn answer(&mut self, id: CallId, answer: Answer) {
-        self.answers.push((id, answer));
+    pub fn answer(&mut self, id: CallId, response: Answer) {
+        self.answers.push((id, response));
     }
 }
 
@@ -241,8 +241,8 @@ pub trait Service<P: Protocol> {
 
     /// Handles an operator's request. The response may be produced now, later or, after a crash,
     /// never. Only for services with membership or leadership to manage.
-    fn manage(&mut self, now: Time, id: CallId, what: Manage, out: &mut Outbox<P>) {
-        let _ = (now, what);
+    fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
+        let _ = (now, request);
         out.answer(id, Answer::Refused(Refusal::Unmanaged));
     }
 

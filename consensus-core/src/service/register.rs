@@ -54,7 +54,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use cache::{Cache, Lookup};
 use core::time::Duration;
-use envelope::Fate;
+use envelope::ProposalOutcome;
 use queue::{Job, Kind, Queue, Running, Step};
 
 /// A put proposes no further version after this long. Its client has probably abandoned it, and may
@@ -110,15 +110,15 @@ pub struct RegisterService {
 struct Sink<'a> {
     now: Time,
     requests: &'a mut Vec<Request>,
-    answers: &'a mut Vec<(CallId, Answer)>,
+    responses: &'a mut Vec<(CallId, Answer)>,
 }
 
 impl<'a> Sink<'a> {
-    fn of<P: Protocol<Request = Request>>(out: &'a mut Outbox<P>, now: Time) -> Self {
+    fn new<P: Protocol<Request = Request>>(out: &'a mut Outbox<P>, now: Time) -> Self {
         Self {
             now,
             requests: &mut out.requests,
-            answers: &mut out.answers,
+            responses: &mut out.answers,
         }
     }
 }
@@ -150,15 +150,15 @@ impl RegisterService {
             // Registers have no sessions. Saying so keeps a client from resending a write, which
             // could execute it twice.
             let opened = Bytes::from_static(super::atomic_commit::REMEMBERS_NO_CALLS);
-            return sink.answers.push((call.id, Answer::Done(opened)));
+            return sink.responses.push((call.id, Answer::Done(opened)));
         }
-        let mut refuse = |why| sink.answers.push((call.id, Answer::Refused(why)));
+        let mut refuse = |refusal| sink.responses.push((call.id, Answer::Refused(refusal)));
         let (key, kind) = match kv::decode(call.body) {
             Err(_) => return refuse(Refusal::Malformed),
             Ok(Operation::WhoLeads {}) => {
                 let node = NodeId(0); // Registers have no leader.
                 let outcome = kv::encode(&Outcome::Leader { node });
-                return sink.answers.push((call.id, Answer::Done(outcome)));
+                return sink.responses.push((call.id, Answer::Done(outcome)));
             }
             Ok(Operation::Get { key }) => (key, Kind::Get),
             Ok(Operation::Put { key, value }) => (key, Kind::Put { value }),
@@ -252,11 +252,11 @@ impl RegisterService {
             return self.read(key, alloc::vec![job], sink);
         };
         if sink.now.since(job.since) > PUT_WITHIN {
-            let answer = match job.is_proposed {
+            let response = match job.is_proposed {
                 true => Answer::Unknown,
                 false => Answer::Refused(Refusal::Busy),
             };
-            return self.answer(job.id, answer, sink);
+            return self.respond(job.id, response, sink);
         }
         self.propose(key, job, newest.next(), sink);
     }
@@ -332,14 +332,14 @@ impl RegisterService {
         Some(key)
     }
 
-    fn answer(&mut self, id: CallId, answer: Answer, sink: &mut Sink<'_>) {
+    fn respond(&mut self, id: CallId, response: Answer, sink: &mut Sink<'_>) {
         if self.forget(id).is_some() {
-            sink.answers.push((id, answer));
+            sink.responses.push((id, response));
         }
     }
 
     fn done(&mut self, id: CallId, outcome: &Outcome, sink: &mut Sink<'_>) {
-        self.answer(id, Answer::Done(kv::encode(outcome)), sink);
+        self.respond(id, Answer::Done(kv::encode(outcome)), sink);
     }
 
     fn written(&mut self, id: CallId, version: Version, sink: &mut Sink<'_>) {
@@ -384,11 +384,11 @@ impl RegisterService {
             }
             Event::Undecided { token } => self.give_up(token, |_, _| Answer::Unknown, sink),
             Event::Rejected { token, reason } => {
-                let answer = |job: &Job, _: Step| match reason {
+                let response = |job: &Job, _: Step| match reason {
                     Reason::Busy if job.unresolved.is_none() => Answer::Refused(Refusal::Busy),
                     _ => Answer::Unknown,
                 };
-                self.give_up(token, answer, sink);
+                self.give_up(token, response, sink);
             }
         }
     }
@@ -396,12 +396,12 @@ impl RegisterService {
     fn give_up(
         &mut self,
         token: Token,
-        answer: impl Fn(&Job, Step) -> Answer,
+        response: impl Fn(&Job, Step) -> Answer,
         sink: &mut Sink<'_>,
     ) {
         if let Some((key, running)) = self.finish(token) {
             for job in running.jobs {
-                self.answer(job.id, answer(&job, running.step), sink);
+                self.respond(job.id, response(&job, running.step), sink);
             }
             self.run(&key, sink);
         }
@@ -450,10 +450,10 @@ impl RegisterService {
         sink: &mut Sink<'_>,
     ) {
         if let Some(tried) = job.unresolved.take() {
-            match Envelope::fate(value, version, tried, job.identity, Some(self.node)) {
-                Fate::Mine => return self.written(job.id, tried, sink),
-                Fate::Anothers => {}
-                Fate::Forgotten => return self.answer(job.id, Answer::Unknown, sink),
+            match Envelope::proposal_outcome(value, version, tried, job.identity, Some(self.node)) {
+                ProposalOutcome::Won => return self.written(job.id, tried, sink),
+                ProposalOutcome::Lost => {}
+                ProposalOutcome::Forgotten => return self.respond(job.id, Answer::Unknown, sink),
             }
         }
         let position = version.0;
@@ -469,24 +469,27 @@ impl RegisterService {
             }
             Kind::CompareAndSet {
                 expected,
-                value: own,
+                value: own_value,
             } if *expected != version => {
                 // A call that is retried after a late or lost response may find its own write. The
                 // addition is checked because the client may have passed the maximum version.
-                let place = expected.0.checked_add(1).map(Version);
-                let is_own = |place| {
-                    let is_newest = version == place;
-                    Envelope::fate(value, version, place, job.identity, None) == Fate::Mine
-                        && (!is_newest || Envelope::payload(value) == *own)
+                let target_version = expected.0.checked_add(1).map(Version);
+                let is_own = |target_version| {
+                    let is_newest = version == target_version;
+                    Envelope::proposal_outcome(value, version, target_version, job.identity, None)
+                        == ProposalOutcome::Won
+                        && (!is_newest || Envelope::payload(value) == *own_value)
                 };
-                if let Some(place) = place.filter(|place| is_own(*place)) {
-                    return self.written(job.id, place, sink);
+                if let Some(target_version) =
+                    target_version.filter(|target_version| is_own(*target_version))
+                {
+                    return self.written(job.id, target_version, sink);
                 }
                 self.done(job.id, &Outcome::Mismatch { position, version }, sink);
             }
-            Kind::Put { value: own } => {
+            Kind::Put { value: own_value } => {
                 self.cache.learn(key, version, value);
-                if Envelope::executes(value, (job.identity, own)) {
+                if Envelope::executes(value, (job.identity, own_value)) {
                     return self.written(job.id, version, sink);
                 }
                 self.put(key, job, sink);
@@ -539,14 +542,14 @@ where
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
-        self.take(call, &mut Sink::of(out, now));
+        self.take(call, &mut Sink::new(out, now));
     }
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
-        self.on_event(event, &mut Sink::of(out, now));
+        self.on_event(event, &mut Sink::new(out, now));
     }
 
     fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.leave(id, &mut Sink::of(out, now));
+        self.leave(id, &mut Sink::new(out, now));
     }
 }

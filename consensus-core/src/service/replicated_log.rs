@@ -33,7 +33,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-use calls::Placed;
+use calls::AppendedProposal;
 use checkpoint::Checkpoints;
 use in_flight::InFlight;
 use results::Results;
@@ -64,7 +64,7 @@ pub struct LogService<S> {
     stored: Stored,
     /// The last command of the state that this node found when it started, which the log must
     /// reach. Zero once a snapshot has replaced that state.
-    found_at_start: Index,
+    applied_at_start: Index,
     /// Set once `stored` has turned out to describe another log.
     failure: Option<String>,
     sessions: Sessions,
@@ -92,17 +92,17 @@ pub struct LogService<S> {
     checkpoints: Checkpoints,
     checker: Option<Arc<dyn Checker>>,
     /// Whether the current or the next snapshot was requested in order to compact the log.
-    shortens: bool,
+    is_compacting: bool,
     leader: Option<NodeId>,
     /// The newest known epoch, in which snapshots are sent to other nodes.
-    led: Epoch,
+    newest_epoch: Epoch,
     next_token: u64,
     /// Proposals passed to the protocol whose index is not yet known.
     proposed: BTreeMap<Token, Vec<CallId>>,
     /// The number of commands in the newest proposal, and their size in bytes.
     gathered: (usize, usize),
     /// Proposals with a known index, in log order.
-    placed: VecDeque<Placed>,
+    placed: VecDeque<AppendedProposal>,
     in_flight: InFlight,
     /// Reads whose read index is not yet known.
     reading: BTreeMap<Token, Vec<(CallId, Bytes)>>,
@@ -125,7 +125,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         Self {
             node,
             machine,
-            found_at_start: stored.through(),
+            applied_at_start: stored.through(),
             stored,
             failure: None,
             sessions: Sessions::new(limits.sessions_max),
@@ -147,9 +147,9 @@ impl<S: StateMachine + 'static> LogService<S> {
             wants_full: false,
             checkpoints: Checkpoints::default(),
             checker: None,
-            shortens: false,
+            is_compacting: false,
             leader: None,
-            led: Epoch::ZERO,
+            newest_epoch: Epoch::ZERO,
             next_token: 0,
             proposed: BTreeMap::new(),
             gathered: (1, 0),
@@ -204,19 +204,19 @@ impl<S: StateMachine + 'static> LogService<S> {
         Token(self.next_token)
     }
 
-    fn answer<P: Protocol>(&mut self, id: CallId, answer: Answer, out: &mut Outbox<P>) {
+    fn respond<P: Protocol>(&mut self, id: CallId, response: Answer, out: &mut Outbox<P>) {
         self.waiting = self.waiting.saturating_sub(1);
-        out.answer(id, answer);
+        out.answer(id, response);
     }
 
     fn respond_to_all<P: Protocol>(
         &mut self,
         calls: impl IntoIterator<Item = CallId>,
-        answer: &Answer,
+        response: &Answer,
         out: &mut Outbox<P>,
     ) {
         for id in calls {
-            self.answer(id, answer.clone(), out);
+            self.respond(id, response.clone(), out);
         }
     }
 }
@@ -274,7 +274,7 @@ where
         };
         match self.consult(immediate_response) {
             Some(None) => {}
-            Some(Some(answer)) => return out.answer(call.id, answer),
+            Some(Some(response)) => return out.answer(call.id, response),
             None => return out.answer(call.id, Answer::Refused(Refusal::Malformed)),
         }
         self.waiting += 1;
@@ -295,10 +295,10 @@ where
                 token,
                 first,
                 epoch,
-            } => self.place(token, first, epoch, out),
+            } => self.on_appended(token, first, epoch, out),
             Event::ReadReady { token, index } => {
                 // A read index covers everything that was committed before this node started.
-                if index < self.found_at_start {
+                if index < self.applied_at_start {
                     self.fail_as_ahead(index);
                 } else if let Some(reads) = self.reading.remove(&token) {
                     self.ready.entry(index).or_default().extend(reads);
@@ -307,13 +307,14 @@ where
             }
             Event::LeaderChanged { leader, epoch } => {
                 assert!(
-                    epoch >= self.led,
+                    epoch >= self.newest_epoch,
                     "the epoch went back from {} to {epoch}",
-                    self.led
+                    self.newest_epoch
                 );
-                (self.leader, self.led) = (leader, epoch);
+                (self.leader, self.newest_epoch) = (leader, epoch);
                 self.in_flight.on_leader_change();
-                self.manager.led(leader, (self.node, self.applied), out);
+                self.manager
+                    .on_leader_change(leader, (self.node, self.applied), out);
             }
             Event::Rejected {
                 token: Some(token),
@@ -337,7 +338,7 @@ where
             Event::SendSnapshot { to, manifest } => {
                 out.snapshots.push(SnapshotOrder::Send {
                     to,
-                    epoch: self.led,
+                    epoch: self.newest_epoch,
                     manifest: *manifest,
                 });
             }
@@ -348,17 +349,17 @@ where
         }
     }
 
-    fn manage(&mut self, _now: Time, id: CallId, what: Manage, out: &mut Outbox<P>) {
+    fn manage(&mut self, _now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
         // A node may request leadership for itself if its protocol allows that.
-        let to_us = what == Manage::Transfer(Some(self.node));
+        let to_us = request == Manage::Transfer(Some(self.node));
         if self.leader != Some(self.node) && !to_us {
             return out.answer(id, Answer::Refused(Refusal::NotLeader(self.leader)));
         }
         if to_us && self.leader == Some(self.node) {
-            return out.answer(id, Answer::Done(Manage::led_by(self.node)));
+            return out.answer(id, Answer::Done(Manage::encode_leader(self.node)));
         }
         let token = self.token();
-        self.manager.ask(id, token, what, out);
+        self.manager.submit(id, token, request, out);
     }
 
     fn abandon(&mut self, _now: Time, id: CallId, _out: &mut Outbox<P>) {
@@ -384,9 +385,9 @@ where
     fn shorten_log(&mut self, _now: Time, out: &mut Outbox<P>) {
         // The driver repeats the request while a large snapshot is being written. Do not write the
         // snapshot twice.
-        let is_in_progress = self.unsaved.is_none() && self.shortens;
+        let is_in_progress = self.unsaved.is_none() && self.is_compacting;
         if self.limits.snapshot_bytes > 0 && !is_in_progress {
-            self.shortens = true;
+            self.is_compacting = true;
             self.request(out);
         }
     }
@@ -422,14 +423,14 @@ where
                 );
                 self.growth_bytes -= core::mem::take(&mut self.frozen_growth_bytes);
                 self.saved_bytes = manifest.size;
-                self.kept(out);
+                self.on_save_finished(out);
                 out.requests
                     .push(Request::SnapshotTaken(Box::new(manifest)));
             }
             // Retry once the same number of bytes has been applied again.
             SnapshotReport::NotKept(id) => {
-                self.checkpoints.not_kept(now, id);
-                self.kept(out);
+                self.checkpoints.on_write_failed(now, id);
+                self.on_save_finished(out);
             }
             SnapshotReport::Received { from, manifest } => {
                 out.requests.push(Request::SnapshotReceived {

@@ -11,7 +11,7 @@ use crate::{
     fault::FaultKind,
     log::{Eviction, Run},
     majority,
-    protocol::algorithm::Described,
+    protocol::algorithm::Description,
     replicated,
     replicated::{LogAlgorithm, config::part_within, host::Host},
 };
@@ -37,15 +37,15 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         Config::new(options, members, node)
     }
 
-    fn supersedes(later: &Self::Message, delayed: &Self::Message) -> bool {
-        match (later, delayed) {
+    fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
+        match (newer, delayed) {
             (
                 Message::Replica { shard, message },
                 Message::Replica {
-                    shard: of,
+                    shard: delayed_shard,
                     message: delayed,
                 },
-            ) => shard == of && message.supersedes(delayed, G::supersedes),
+            ) => shard == delayed_shard && message.supersedes(delayed, G::supersedes),
             _ => false,
         }
     }
@@ -65,29 +65,26 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         service
     }
 
-    fn draw(
-        members: &Members,
-        chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
-    ) -> Options<G, C> {
+    fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options<G, C> {
         let count = members.count();
-        let replicas = match chance(0..=2) {
+        let replicas = match rng(0..=2) {
             0 => count.min(3),
             _ => count,
         };
         let group = Members::new(members.iter().take(replicas));
         Options {
-            shards: chance(3..=5) as u16,
+            shards: rng(3..=5) as u16,
             replicas: Some(replicas),
-            group: group.map_or_else(|_| Default::default(), |group| G::draw(&group, chance)),
-            commit: C::draw(members, chance),
+            group: group.map_or_else(|_| Default::default(), |group| G::draw(&group, rng)),
+            commit: C::draw(members, rng),
             store: Limits {
-                checkpoint_every: chance(1..=30) as usize,
+                checkpoint_every: rng(1..=30) as usize,
                 ..Limits::default()
             },
-            reclaim_every: chance(4..=64) as usize,
-            compact_every: chance(1..=60) as usize,
+            reclaim_every: rng(4..=64) as usize,
+            compact_every: rng(1..=60) as usize,
             // With the small parts, checkpoints are written in the background.
-            snapshot_part: match chance(4_096..=65_536) as usize {
+            snapshot_part: match rng(4_096..=65_536) as usize {
                 bytes if bytes % 4 == 0 => 32 + bytes / 512,
                 bytes => bytes,
             },
@@ -98,11 +95,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
 
     fn draw_for_node(
         cluster: &Options<G, C>,
-        chance: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options<G, C> {
         Options {
-            group: G::draw_for_node(&cluster.group, chance),
-            compact_every: chance(1..=60) as usize,
+            group: G::draw_for_node(&cluster.group, rng),
+            compact_every: rng(1..=60) as usize,
             ..cluster.clone()
         }
     }
@@ -218,7 +215,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn describe(&self) -> String {
-        format!("{:?}", self.look_inside(Described::new, Described::new))
+        format!(
+            "{:?}",
+            self.build_status(Description::new, Description::new)
+        )
     }
 
     /// The unresolved transactions of the shards that are hosted here.

@@ -128,7 +128,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             if group.contains(node) {
                 // Omit a readmitted machine from its own initial members, or its blank replica
                 // would campaign.
-                let initial_members = Members::new(group.iter().filter(|it| members.contains(*it)));
+                let initial_members =
+                    Members::new(group.iter().filter(|node| members.contains(*node)));
                 let group = initial_members.map_err(|_| {
                     format!("machine {node} had the only replica of shard {shard}: restore its data directory")
                 })?;
@@ -165,8 +166,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
     pub(super) fn successor(&self, shard: NodeId) -> Option<NodeId> {
         let machines = self.placement.machines_of(shard);
         let others: Vec<_> = machines.filter(|machine| *machine != self.node).collect();
-        let place = usize::from(shard.0).checked_rem(others.len())?;
-        Some(others[place])
+        let position = usize::from(shard.0).checked_rem(others.len())?;
+        Some(others[position])
     }
 }
 

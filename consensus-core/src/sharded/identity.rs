@@ -44,12 +44,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             let Some((members, index, _)) = host.protocol.members() else {
                 return;
             };
-            let listed = members.find(self.config.node).map(|member| member.disk);
-            if listed == Some(disk.id()) {
+            let listed_disk = members.find(self.config.node).map(|member| member.disk);
+            if listed_disk == Some(disk.id()) {
                 self.unresolved_disk = None;
                 return;
             }
-            are_unnamed &= listed == Some(DiskId::default());
+            are_unnamed &= listed_disk == Some(DiskId::default());
             sum += index.0;
         }
         if !are_unnamed || Some(Index(sum)) < disk.unnamed_from() {

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 pub struct ShardedInvariants<G: LogAlgorithm, C: CommitAlgorithm> {
     shards: SortedMap<NodeId, HostInvariants<G, C>>,
     commit: C::Invariants,
-    judged: Vec<u64>,
+    check_counts: Vec<u64>,
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Clone for ShardedInvariants<G, C> {
@@ -24,26 +24,26 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Clone for ShardedInvariants<G, C> {
         Self {
             shards: self.shards.clone(),
             commit: self.commit.clone(),
-            judged: self.judged.clone(),
+            check_counts: self.check_counts.clone(),
         }
     }
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
     fn count(&mut self) {
-        self.judged.clear();
-        self.judged.resize(Names::<G, C>::ALL.len(), 0);
+        self.check_counts.clear();
+        self.check_counts.resize(Names::<G, C>::ALL.len(), 0);
         for shard in self.shards.values() {
-            let (own, group) = (shard.judged, shard.group.judged());
-            let behind = self.judged.len() - group.len();
-            let own = (0..).zip(own.iter());
-            let all = own.chain((behind..).zip(group));
-            for (place, count) in all {
-                self.judged[place] += count;
+            let (shard_counts, group) = (shard.check_counts, shard.group.judged());
+            let group_offset = self.check_counts.len() - group.len();
+            let shard_counts = (0..).zip(shard_counts.iter());
+            let all = shard_counts.chain((group_offset..).zip(group));
+            for (property_index, count) in all {
+                self.check_counts[property_index] += count;
             }
         }
-        for (place, count) in (2..).zip(self.commit.judged()) {
-            self.judged[place] += count;
+        for (property_index, count) in (2..).zip(self.commit.judged()) {
+            self.check_counts[property_index] += count;
         }
     }
 }
@@ -57,7 +57,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
         let mut new = Self {
             shards: shards.collect(),
             commit: C::Invariants::new(&config.commit),
-            judged: Vec::new(),
+            check_counts: Vec::new(),
         };
         new.count();
         new
@@ -125,6 +125,6 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Invariants<Sharded<G, C>> for ShardedI
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     replicated::{
         self, LogAlgorithm,
         host::Host,
-        inner::{Inner, Naming, Outgoing},
+        inner::{Inner, OuterMapping, Outgoing},
     },
     service::Group,
     sorted::SortedMap,
@@ -31,7 +31,7 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     /// The hosted incarnation of each shard's node, as last reported to the application.
     pub(super) hosting: SortedMap<NodeId, Boot>,
     /// The newest incarnation of each shard's node on any machine, as last reported.
-    begun: SortedMap<NodeId, Boot>,
+    incarnations: SortedMap<NodeId, Boot>,
     /// Each shard's membership index and whether it is settled, as last reported.
     members: SortedMap<NodeId, (Index, bool)>,
     pub(super) routes: SortedMap<NodeId, Route>,
@@ -39,7 +39,7 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) reachability: SortedMap<NodeId, Reachability>,
     pinning: Pinning,
     /// The factor by which the groups' timeouts are scaled: see [`Self::update_stretch`].
-    stretch: f64,
+    timeout_factor: f64,
     /// The application waits for this machine to transfer all its leaderships.
     hands_over: bool,
     /// The disk of a readmitted machine, while its replicas may have been added without a disk ID.
@@ -84,10 +84,10 @@ pub struct ShardStatus<G, C> {
 struct ShardTag {
     shard: NodeId,
     shards: u32,
-    stretch: f64,
+    timeout_factor: f64,
 }
 
-impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for ShardTag {
+impl<G: LogAlgorithm, C: CommitAlgorithm> OuterMapping<Host<G, C>, Sharded<G, C>> for ShardTag {
     fn record(
         &self,
         record: replicated::Record<G::Record, C::Record>,
@@ -109,8 +109,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Naming<Host<G, C>, Sharded<G, C>> for 
         delay: RangeInclusive<Duration>,
     ) -> RangeInclusive<Duration> {
         match timer {
-            replicated::Timer::Group(timer) if self.stretch > 1.0 && G::is_stretched(timer) => {
-                delay.start().mul_f64(self.stretch)..=delay.end().mul_f64(self.stretch)
+            replicated::Timer::Group(timer)
+                if self.timeout_factor > 1.0 && G::is_stretched(timer) =>
+            {
+                delay.start().mul_f64(self.timeout_factor)
+                    ..=delay.end().mul_f64(self.timeout_factor)
             }
             _ => delay,
         }
@@ -131,7 +134,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Self::Record)>,
     ) -> Result<Self, RecoverError> {
-        let mut found: SortedMap<NodeId, Vec<_>> = SortedMap::new();
+        let mut recovered: SortedMap<NodeId, Vec<_>> = SortedMap::new();
         let (mut last, mut pinning) = (Lsn::ZERO, Pinning::default());
         for (lsn, record) in records {
             pinning.count::<G, _>(lsn, &record);
@@ -150,10 +153,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 let reason = "it belongs to a shard that has no replica on this machine";
                 return Err(RecoverError { lsn, reason });
             }
-            found.entry(shard).or_default().push((lsn, record));
+            recovered.entry(shard).or_default().push((lsn, record));
         }
         let shards = config.hosts.iter().map(|(shard, host)| {
-            let records = found.remove(shard).unwrap_or_default();
+            let records = recovered.remove(shard).unwrap_or_default();
             let host = Host::recover_until(host.clone(), boot, records, last)?;
             Ok((*shard, Inner::new(host, last)))
         });
@@ -161,12 +164,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             shards: shards.collect::<Result<_, RecoverError>>()?,
             config,
             hosting: SortedMap::new(),
-            begun: SortedMap::new(),
+            incarnations: SortedMap::new(),
             members: SortedMap::new(),
             routes: SortedMap::new(),
             reachability: SortedMap::new(),
             pinning,
-            stretch: 1.0,
+            timeout_factor: 1.0,
             hands_over: false,
             unresolved_disk: None,
         })
@@ -176,7 +179,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
     #[inline(never)]
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
-            Input::Start => self.each(now, &Input::Start, effects),
+            Input::Start => self.step_all_shards(now, &Input::Start, effects),
             Input::Receive { from, message } => self.receive(now, from, message, effects),
             Input::Request(request) => self.request(now, request, effects),
             Input::Timer(Timer { shard, timer }) => {
@@ -187,28 +190,36 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 for host in self.shards.values_mut() {
                     host.effects.durable = lsn;
                 }
-                self.each(now, &Input::Durable(lsn), effects);
+                self.step_all_shards(now, &Input::Durable(lsn), effects);
             }
-            Input::Unreachable(node) => self.each(now, &Input::Unreachable(node), effects),
+            Input::Unreachable(node) => {
+                self.step_all_shards(now, &Input::Unreachable(node), effects)
+            }
             Input::Reclaim(before) => self.reclaim(now, before, effects),
         }
     }
 
     #[inline(never)]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (mut released, mut place) = (None, 0);
-        while let Some(shard) = self.next_shard(&mut place) {
+        let (mut released, mut cursor) = (None, 0);
+        while let Some(shard) = self.next_shard(&mut cursor) {
             let tag = self.tag(shard);
             let Some(host) = self.shards.get_mut(&shard) else {
                 continue;
             };
             host.flush(now, &tag, effects);
-            let (run, least) = (host.protocol.hosted_run(), host.released);
-            let (begun, _) = host.protocol.host;
-            released = Some(released.map_or(least, |released: Lsn| released.min(least)));
+            let (run, host_released) = (host.protocol.hosted_run(), host.released);
+            let (host_boot, _) = host.protocol.host;
+            released =
+                Some(released.map_or(host_released, |released: Lsn| released.min(host_released)));
             self.report_members(shard, effects);
             self.report_run(shard, run, effects);
-            if self.begun.insert(shard, begun).unwrap_or(Boot(0)) != begun {
+            if self
+                .incarnations
+                .insert(shard, host_boot)
+                .unwrap_or(Boot(0))
+                != host_boot
+            {
                 effects.emit_early(Event::Begun { shard }, NO_RECORD);
             }
             self.spread(now, shard, effects);
@@ -237,13 +248,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
     }
 
     fn status(&self) -> Self::Status {
-        self.look_inside(Protocol::status, Protocol::status)
+        self.build_status(Protocol::status, Protocol::status)
     }
 }
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     /// The status of each local shard, with `group` and `node` applied to its replica and its node.
-    pub(super) fn look_inside<S, N>(
+    pub(super) fn build_status<S, N>(
         &self,
         group: impl Fn(&G) -> S,
         node: impl Fn(&C) -> N,
@@ -283,7 +294,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         ShardTag {
             shard,
             shards: self.config.shards(),
-            stretch: self.stretch,
+            timeout_factor: self.timeout_factor,
         }
     }
 
@@ -295,21 +306,26 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let pause = hosts.map(|host| host.protocol.recovery_time()).max();
         if let (Some(timeouts), Some(pause)) = (self.config.timeouts, pause) {
             // Timeouts tolerate a silence of three round trips.
-            self.stretch = timeouts.stretch(pause / 3);
+            self.timeout_factor = timeouts.stretch(pause / 3);
         }
     }
 
-    fn each(&mut self, now: Time, input: &Input<Host<G, C>>, effects: &mut Effects<Self>) {
-        let mut place = 0;
-        while let Some(shard) = self.next_shard(&mut place) {
+    fn step_all_shards(
+        &mut self,
+        now: Time,
+        input: &Input<Host<G, C>>,
+        effects: &mut Effects<Self>,
+    ) {
+        let mut cursor = 0;
+        while let Some(shard) = self.next_shard(&mut cursor) {
             self.shard(now, shard, input.clone(), effects);
         }
     }
 
     /// Iterates over the local shards without borrowing the machine.
-    fn next_shard(&self, place: &mut usize) -> Option<NodeId> {
-        *place += 1;
-        self.shards.keys().nth(*place - 1).copied()
+    fn next_shard(&self, cursor: &mut usize) -> Option<NodeId> {
+        *cursor += 1;
+        self.shards.keys().nth(*cursor - 1).copied()
     }
 
     fn reclaim(&mut self, now: Time, before: Lsn, effects: &mut Effects<Self>) {
@@ -320,7 +336,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             let bytes = host.protocol.snapshot_bytes();
             host.protocol.may_rewrite = self.pinning.justifies(*shard, bytes, shards, total);
         }
-        self.each(now, &Input::Reclaim(before), effects);
+        self.step_all_shards(now, &Input::Reclaim(before), effects);
     }
 
     /// The leader of the first local shard that has one. `None` if this machine leads any shard.
@@ -336,7 +352,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let Some(host) = self.shards.get_mut(&shard) else {
             return;
         };
-        host.tell(effects, |(run, event)| Event::Node { shard, run, event });
+        host.forward_events(effects, |(run, event)| Event::Node { shard, run, event });
         if !host.has_messages() {
             return;
         }

@@ -46,12 +46,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
 
     /// The route to the node of `shard`, and the leader of its group.
     pub(super) fn route(&mut self, shard: NodeId) -> (&mut Route, Option<NodeId>) {
-        let here = self.shards.get(&shard).map(|host| &host.protocol);
+        let local_replica = self.shards.get(&shard).map(|host| &host.protocol);
         let route = self.routes.entry(shard).or_default();
-        if let Some((run, machine)) = here.map(|host| host.host) {
-            route.found(run, machine);
+        if let Some((run, machine)) = local_replica.map(|host| host.host) {
+            route.set_host(run, machine);
         }
-        (route, here.and_then(|host| host.leader))
+        (route, local_replica.and_then(|host| host.leader))
     }
 
     /// Addresses a message to the node of `shard`, wherever that may run.
@@ -69,11 +69,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 Message::Ask { body, .. } => body.len(),
                 _ => 0,
             };
-            route.asked(now, bytes);
+            route.on_sent(now, bytes);
         }
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
-            match route.way(now, machine, leader) {
+            match route.delivery(now, machine, leader) {
                 Delivery::Direct => self.address(now, machine, message.clone(), send),
                 Delivery::Relayed => send(machine, self.relayed(now, None, message.clone())),
                 Delivery::Closed => {}
@@ -88,7 +88,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         message: <Self as Protocol>::Message,
         effects: &mut Effects<Self>,
     ) {
-        self.reachability.entry(machine).or_default().heard(now);
+        self.reachability
+            .entry(machine)
+            .or_default()
+            .on_direct_message(now);
         let Message::Relayed {
             from,
             to,
@@ -155,7 +158,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 if !self.config.placement.has_replica(machine, from) {
                     return;
                 }
-                self.routes.entry(from).or_default().heard(run, machine);
+                self.routes
+                    .entry(from)
+                    .or_default()
+                    .on_message(run, machine);
                 let message = replicated::Message::ToHosted(message);
                 self.shard(now, to, Input::Receive { from, message }, effects);
             }
@@ -164,7 +170,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 run,
                 id,
                 body,
-            } => self.asked(now, machine, (shard, run), id, body, effects),
+            } => self.on_shard_request(now, machine, (shard, run), id, body, effects),
             Message::Answer {
                 shard,
                 run,
@@ -172,14 +178,17 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 body,
             } => {
                 if self.config.placement.has_replica(machine, shard) {
-                    self.routes.entry(shard).or_default().heard(run, machine);
+                    self.routes
+                        .entry(shard)
+                        .or_default()
+                        .on_message(run, machine);
                     effects.emit_early(Event::Answered { id, body }, NO_RECORD);
                 }
             }
         }
     }
 
-    fn asked(
+    fn on_shard_request(
         &mut self,
         now: Time,
         machine: NodeId,

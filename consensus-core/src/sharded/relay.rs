@@ -18,12 +18,12 @@ const RELAY_REQUEST_TTL: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Reachability {
     /// When the last direct message from the peer arrived.
-    heard: Option<Time>,
+    last_heard: Option<Time>,
     /// Since when the peer's messages have arrived only through a relay, and through which.
     /// Complete silence proves nothing, because quiesced groups send no messages.
     indirect: Option<(Time, NodeId)>,
     /// When the peer last reported that it receives no direct messages, and through which relay.
-    wanted: Option<(Time, NodeId)>,
+    relay_request: Option<(Time, NodeId)>,
 }
 
 impl Reachability {
@@ -35,8 +35,8 @@ impl Reachability {
     }
 
     /// Records a direct message from the peer.
-    pub(super) fn heard(&mut self, now: Time) {
-        (self.heard, self.indirect) = (Some(now), None);
+    pub(super) fn on_direct_message(&mut self, now: Time) {
+        (self.last_heard, self.indirect) = (Some(now), None);
     }
 
     /// Records a message that arrived through `relay`. `is_deaf`: the peer reports that it receives
@@ -45,27 +45,30 @@ impl Reachability {
     /// A relay that neither side needs is not renewed. Otherwise each side would keep the other
     /// relaying forever.
     pub(super) fn relayed(&mut self, now: Time, relay: NodeId, is_deaf: bool) {
-        if self.heard.is_none_or(|heard| now.since(heard) > SILENCE) {
+        if self
+            .last_heard
+            .is_none_or(|last_heard| now.since(last_heard) > SILENCE)
+        {
             let since = match self.indirect {
                 // The peer has already tried for `SILENCE`, and nothing arrived directly. Mark the
                 // link as down now, so that the reply says so and the peer's next message gets
                 // through.
-                _ if is_deaf => self.heard.unwrap_or(Time::ZERO),
+                _ if is_deaf => self.last_heard.unwrap_or(Time::ZERO),
                 Some((since, _)) => since,
                 None => now,
             };
             self.indirect = Some((since, relay));
         }
         if is_deaf {
-            self.wanted = Some((now, relay));
+            self.relay_request = Some((now, relay));
         }
     }
 
     /// The relay through which a copy of each message is sent while either direction is down.
     pub(super) fn relay(&self, now: Time) -> Option<NodeId> {
-        let wanted = self.wanted;
-        let wanted = wanted.filter(|(since, _)| now.since(*since) <= RELAY_REQUEST_TTL);
-        self.indirect.or(wanted).map(|(_, relay)| relay)
+        let requests = self.relay_request;
+        let requests = requests.filter(|(since, _)| now.since(*since) <= RELAY_REQUEST_TTL);
+        self.indirect.or(requests).map(|(_, relay)| relay)
     }
 }
 
@@ -82,20 +85,20 @@ mod tests {
     #[test]
     fn a_relay_is_used_for_as_long_as_one_side_hears_nothing() {
         let mut reached = Reachability::default();
-        reached.heard(at(0));
+        reached.on_direct_message(at(0));
         assert_eq!(reached.relay(at(0)), None);
         // The peer reports that it receives nothing, but its own messages arrive.
         reached.relayed(at(10), RELAY, true);
-        reached.heard(at(20));
+        reached.on_direct_message(at(20));
         assert_eq!(reached.relay(at(20)), Some(RELAY));
         // The link has recovered: the peer no longer asks for the relay.
         reached.relayed(at(400), RELAY, false);
-        reached.heard(at(10_011));
+        reached.on_direct_message(at(10_011));
         assert_eq!(reached.relay(at(10_011)), None);
         // Nothing arrives directly.
         reached.relayed(at(12_000), RELAY, false);
         assert_eq!(reached.relay(at(99_000)), Some(RELAY));
-        reached.heard(at(99_001));
+        reached.on_direct_message(at(99_001));
         assert_eq!(reached.relay(at(99_001)), None);
     }
 
@@ -103,16 +106,16 @@ mod tests {
     /// `SILENCE`.
     #[test]
     fn a_machine_whose_requests_go_unheard_learns_immediately_that_its_link_is_cut() {
-        for heard in [None, Some(at(2_000))] {
+        for last_heard in [None, Some(at(2_000))] {
             let mut reached = Reachability {
-                heard,
+                last_heard,
                 ..Reachability::default()
             };
             reached.relayed(at(3_000), RELAY, false);
             assert!(!reached.is_silent(at(3_000)), "it may have come first");
             reached.relayed(at(3_001), RELAY, true);
             assert!(reached.is_silent(at(3_001)));
-            reached.heard(at(3_002));
+            reached.on_direct_message(at(3_002));
             assert!(!reached.is_silent(at(3_002)));
         }
     }
@@ -122,7 +125,7 @@ mod tests {
     fn machines_that_talk_now_and_then_soon_need_no_relay() {
         let mut machines = [Reachability::default(); 2];
         for machine in &mut machines {
-            machine.heard(at(0));
+            machine.on_direct_message(at(0));
             machine.relayed(at(1), RELAY, true);
         }
         for round in 1..=5 {
@@ -133,9 +136,13 @@ mod tests {
                     machines[to].relayed(now, relay, is_deaf);
                 }
                 // On a high-latency link, the direct copy arrives second.
-                machines[to].heard(now);
+                machines[to].on_direct_message(now);
             }
         }
-        assert!(machines.iter().all(|it| it.relay(at(15_000)).is_none()));
+        assert!(
+            machines
+                .iter()
+                .all(|machine| machine.relay(at(15_000)).is_none())
+        );
     }
 }

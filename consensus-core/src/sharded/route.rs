@@ -36,13 +36,13 @@ pub(super) enum Delivery {
 
 impl Route {
     /// Records that a message from the shard's node has arrived from `machine`.
-    pub(super) fn heard(&mut self, run: Boot, machine: NodeId) {
-        self.found(run, Some(machine));
+    pub(super) fn on_message(&mut self, run: Boot, machine: NodeId) {
+        self.set_host(run, Some(machine));
         self.unanswered = None;
     }
 
     /// Records the host of incarnation `run`, as read from the group's log.
-    pub(super) fn found(&mut self, run: Boot, machine: Option<NodeId>) {
+    pub(super) fn set_host(&mut self, run: Boot, machine: Option<NodeId>) {
         if run >= self.run && machine.is_some() {
             (self.run, self.host) = (run, machine);
         }
@@ -53,7 +53,7 @@ impl Route {
     /// stale. If neither is known, it goes to every replica, and only the host processes it. If no
     /// reply arrives, the host may have changed or be unreachable from this machine only, so every
     /// replica is asked to forward the message.
-    pub(super) fn way(&self, now: Time, machine: NodeId, leader: Option<NodeId>) -> Delivery {
+    pub(super) fn delivery(&self, now: Time, machine: NodeId, leader: Option<NodeId>) -> Delivery {
         let is_silent = self
             .unanswered
             .is_some_and(|(since, _)| now.since(since) > SILENCE);
@@ -67,7 +67,7 @@ impl Route {
     }
 
     /// Records that a message of `bytes` is sent.
-    pub(super) fn asked(&mut self, now: Time, bytes: usize) {
+    pub(super) fn on_sent(&mut self, now: Time, bytes: usize) {
         let before = self.unanswered;
         let before = before.filter(|(_, newest)| now.since(*newest) < RETRY_GAP_MAX);
         // No reply can be expected while the message is still in transit.

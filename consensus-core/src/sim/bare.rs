@@ -101,18 +101,18 @@ impl<P: Protocol> Bare<P> {
     /// Runs until no input is left. `application` gets every event, and may return a request.
     pub fn settle(&mut self, mut application: impl FnMut(NodeId, P::Event) -> Option<P::Request>) {
         while self.0.iter().any(|node| !node.inbox.is_empty()) {
-            for place in 0..self.0.len() {
-                let (node, id) = (&mut self.0[place], NodeId(place as u16 + 1));
+            for node_index in 0..self.0.len() {
+                let (node, id) = (&mut self.0[node_index], NodeId(node_index as u16 + 1));
                 node.batch();
-                let told = node.out.events.drain(..);
-                let asked = told.filter_map(|event| application(id, event));
-                node.inbox.extend(asked.map(Input::Request));
+                let events = node.out.events.drain(..);
+                let requests = events.filter_map(|event| application(id, event));
+                node.inbox.extend(requests.map(Input::Request));
                 // Reuse the buffer. Taking it out is safe, because no node sends to itself.
                 let mut messages = mem::take(&mut node.out.messages);
                 for (to, message) in messages.drain(..) {
                     self.input(to, Input::Receive { from: id, message });
                 }
-                self.0[place].out.messages = messages;
+                self.0[node_index].out.messages = messages;
             }
         }
     }

@@ -55,8 +55,8 @@ impl Chance {
 
     /// Returns true with probability `times / of`.
     #[inline]
-    pub fn one_in(&mut self, times: u64, of: u64) -> bool {
-        self.below(of) < times
+    pub fn one_in(&mut self, times: u64, denominator: u64) -> bool {
+        self.below(denominator) < times
     }
 
     /// A long-tailed random number with the given mean, from a piecewise linear approximation of
@@ -131,20 +131,20 @@ mod tests {
 
     #[test]
     fn draws_stay_in_their_range_and_reach_its_ends() {
-        let mut chance = Chance::new(1, 1);
+        let mut rng = Chance::new(1, 1);
         let mut seen = [0u32; 4];
         for _ in 0..4_000 {
-            seen[(chance.within(3..=6) - 3) as usize] += 1;
+            seen[(rng.within(3..=6) - 3) as usize] += 1;
         }
         assert!(seen.iter().all(|n| (800..1_200).contains(n)), "{seen:?}");
-        assert_eq!(chance.within(7..=7), 7);
-        assert_eq!(chance.below(0), 0);
+        assert_eq!(rng.within(7..=7), 7);
+        assert_eq!(rng.below(0), 0);
     }
 
     #[test]
     fn long_tailed_draws_have_their_mean() {
-        let mut chance = Chance::new(2, 1);
-        let sum: u64 = (0..100_000).map(|_| chance.exponential(1_000)).sum();
+        let mut rng = Chance::new(2, 1);
+        let sum: u64 = (0..100_000).map(|_| rng.exponential(1_000)).sum();
         assert!((97_000_000..103_000_000).contains(&sum), "{sum}");
     }
 
@@ -158,12 +158,12 @@ mod tests {
 
     #[test]
     fn the_hash_sees_order_and_length() {
-        let of = |writes: &[&[u8]]| {
+        let hash_of = |writes: &[&[u8]]| {
             let mut hash = TraceHash::default();
             writes.iter().for_each(|bytes| hash.write(bytes));
             hash.finish()
         };
-        assert_ne!(of(&[b"a", b"b"]), of(&[b"b", b"a"]));
-        assert_ne!(of(&[b"a"]), of(&[b"a\0"]));
+        assert_ne!(hash_of(&[b"a", b"b"]), hash_of(&[b"b", b"a"]));
+        assert_ne!(hash_of(&[b"a"]), hash_of(&[b"a\0"]));
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Disk {
     /// The last durable record. Invariant: first − 1 ≤ synced ≤ asked ≤ last.
     synced: u64,
     /// The last record that a pending sync covers.
-    asked: u64,
+    sync_target: u64,
     /// The newest record that messages or events wait for.
     forced: u64,
     /// The last record that the invariants have seen.
@@ -60,7 +60,7 @@ pub(crate) struct Disk {
     /// The next sync fails.
     pub(crate) fails: bool,
     /// Extra latency of every sync, in nanoseconds.
-    pub(crate) slower: u64,
+    pub(crate) extra_latency: u64,
     /// Complete snapshots, oldest first.
     pub(crate) files: VecDeque<File>,
     /// The fault that has made this disk permanently unusable.
@@ -73,13 +73,13 @@ impl Disk {
             first: 1,
             last: 0,
             synced: 0,
-            asked: 0,
+            sync_target: 0,
             forced: 0,
             reported: 0,
             outstanding: 0,
             full: false,
             fails: false,
-            slower: 0,
+            extra_latency: 0,
             files: VecDeque::new(),
             damage: None,
         }
@@ -93,11 +93,11 @@ impl Disk {
             first: last + 1,
             last,
             synced: last,
-            asked: last,
+            sync_target: last,
             forced: last,
             reported: last,
             full: self.full,
-            slower: self.slower,
+            extra_latency: self.extra_latency,
             ..Self::new()
         };
     }
@@ -141,39 +141,39 @@ impl Disk {
 
     /// Whether output waits for records that no pending sync covers.
     pub(crate) fn needs_sync(&self) -> bool {
-        self.forced > self.asked && !self.full
+        self.forced > self.sync_target && !self.full
     }
 
     /// Whether there are records that no pending sync covers.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.last > self.asked && !self.full
+        self.last > self.sync_target && !self.full
     }
 
     /// Starts a sync of everything written so far.
     pub(crate) fn start_sync(&mut self) -> Lsn {
-        self.asked = self.last;
+        self.sync_target = self.last;
         self.outstanding += 1;
-        Lsn(self.asked)
+        Lsn(self.sync_target)
     }
 
     /// Starts a sync of only the records up to `upto`, as if later ones were written while it ran.
     pub(crate) fn start_sync_up_to(&mut self, upto: Lsn) -> Lsn {
-        self.asked = upto.0.clamp(self.asked, self.last);
+        self.sync_target = upto.0.clamp(self.sync_target, self.last);
         self.outstanding += 1;
-        Lsn(self.asked)
+        Lsn(self.sync_target)
     }
 
     /// Ends a sync. Returns whether it made any record durable.
     pub(crate) fn end_sync(&mut self, upto: Lsn) -> bool {
         self.outstanding -= 1;
-        let news = upto.0 > self.synced;
+        let has_advanced = upto.0 > self.synced;
         self.synced = self.synced.max(upto.0);
-        news
+        has_advanced
     }
 
     /// A sync that another group asked for has covered the records up to `upto`.
     pub(crate) fn cover(&mut self, upto: Lsn) {
-        self.asked = self.asked.max(upto.0);
+        self.sync_target = self.sync_target.max(upto.0);
         self.synced = self.synced.max(upto.0);
     }
 
@@ -199,7 +199,7 @@ impl Disk {
     /// record names is ever read.
     pub(crate) fn keep_file(&mut self, file: File) {
         self.files
-            .retain(|kept| kept.manifest.id != file.manifest.id);
+            .retain(|existing| existing.manifest.id != file.manifest.id);
         self.files.push_back(file);
         if self.files.len() > 8 {
             self.files.pop_front();
@@ -210,14 +210,14 @@ impl Disk {
         self.files.iter().find(|file| file.manifest.id == id)
     }
 
-    pub(crate) fn draw_loss(&self, chance: &mut Chance, lost: bool, torn: bool) -> Keep {
+    pub(crate) fn draw_loss(&self, rng: &mut Chance, lost: bool, torn: bool) -> Keep {
         let pending = self.pending();
         // Most crashes lose or tear the pending writes.
-        match chance.below(10) {
+        match rng.below(10) {
             0 => Keep::All,
-            1..=3 if torn && pending > 1 => Keep::Torn(chance.within(1..=pending - 1)),
+            1..=3 if torn && pending > 1 => Keep::Torn(rng.within(1..=pending - 1)),
             _ if lost => Keep::Synced,
-            _ if torn => Keep::Torn(chance.below(pending + 1)),
+            _ if torn => Keep::Torn(rng.below(pending + 1)),
             _ => Keep::All,
         }
     }
@@ -225,21 +225,24 @@ impl Disk {
     /// A crash of the process.
     pub(crate) fn crash(&mut self, keep: Keep) -> Loss {
         let pending = self.pending();
-        let kept = match keep {
+        let kept_records = match keep {
             Keep::Synced => 0,
             Keep::All => pending,
-            Keep::Torn(kept) => kept.min(pending),
+            Keep::Torn(kept_records) => kept_records.min(pending),
         };
-        let lost = pending - kept;
+        let lost = pending - kept_records;
 
         self.last -= lost;
         // A restart syncs all recovered records before anything depends on them.
         self.synced = self.last;
-        self.asked = self.last;
+        self.sync_target = self.last;
         self.forced = self.last;
         self.outstanding = 0;
         self.fails = false;
-        Loss { kept, lost }
+        Loss {
+            kept: kept_records,
+            lost,
+        }
     }
 
     /// The records in `range` that are durable and have not been deleted.
@@ -315,7 +318,7 @@ mod tests {
     }
 
     /// The records that are left of `written`, each of which holds its LSN.
-    fn found(disk: &Disk, written: u64) -> Vec<u64> {
+    fn surviving_records(disk: &Disk, written: u64) -> Vec<u64> {
         let mut records = Records::new();
         (1..=written).for_each(|record| records.push(record));
         records.trim(disk);
@@ -325,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_crash_leaves_a_prefix_and_never_less_than_was_synced() {
-        for (keep, left) in [
+        for (keep, surviving) in [
             (Keep::Synced, 3),
             (Keep::Torn(1), 4),
             (Keep::Torn(9), 5),
@@ -334,8 +337,11 @@ mod tests {
             let mut disk = disk(5, 3);
             assert_eq!(disk.pending(), 2);
             disk.crash(keep);
-            assert_eq!(found(&disk, 5), (1..=left).collect::<Vec<_>>());
-            assert_eq!((disk.last(), disk.pending()), (Lsn(left), 0));
+            assert_eq!(
+                surviving_records(&disk, 5),
+                (1..=surviving).collect::<Vec<_>>()
+            );
+            assert_eq!((disk.last(), disk.pending()), (Lsn(surviving), 0));
         }
     }
 
@@ -346,9 +352,9 @@ mod tests {
         assert_eq!(disk.first(), Lsn(5));
         disk.release(Lsn(10), 1);
         assert_eq!(disk.first(), Lsn(8));
-        assert_eq!(found(&disk, 10), [8, 9, 10]);
+        assert_eq!(surviving_records(&disk, 10), [8, 9, 10]);
         disk.erase(false);
-        assert!(found(&disk, 10).is_empty());
+        assert!(surviving_records(&disk, 10).is_empty());
     }
 
     #[test]

@@ -50,7 +50,7 @@ fn total() -> Bytes {
 }
 
 /// All keys: the lists, the accounts and the total.
-fn everything() -> Vec<Bytes> {
+fn all_keys() -> Vec<Bytes> {
     let accounts = (0..ACCOUNTS).map(account);
     (0..LISTS)
         .map(list)
@@ -105,19 +105,19 @@ impl ListAppend {
 }
 
 impl Workload for ListAppend {
-    fn next(&mut self, client: u32, now: Time, chance: &mut Chance) -> Bytes {
-        let roll = chance.below(100);
-        if roll < 25 {
-            return self.read(client, now, everything());
+    fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
+        let percentile = rng.below(100);
+        if percentile < 25 {
+            return self.read(client, now, all_keys());
         }
-        if roll < 40 {
-            let first = chance.below(LISTS);
-            let keys = (0..=chance.below(2)).map(|more| list((first + more) % LISTS));
+        if percentile < 40 {
+            let first = rng.below(LISTS);
+            let keys = (0..=rng.below(2)).map(|offset| list((first + offset) % LISTS));
             return self.read(client, now, keys.collect());
         }
         let mut steps = Vec::new();
         let mut read = Vec::new();
-        if roll < 60 {
+        if percentile < 60 {
             // Make the transaction conditional on keys that the client has read.
             for (key, item) in self.seen.remove(&client).unwrap_or_default() {
                 let version = item.version;
@@ -129,9 +129,9 @@ impl Workload for ListAppend {
                 });
             }
         }
-        let amount = chance.within(1..=5) as i64;
-        let from = chance.below(ACCOUNTS);
-        let (debit, credit) = match chance.one_in(1, 3) {
+        let amount = rng.within(1..=5) as i64;
+        let from = rng.below(ACCOUNTS);
+        let (debit, credit) = match rng.one_in(1, 3) {
             true => (account(from), total()),
             false => (account(from), account((from + 1) % ACCOUNTS)),
         };
@@ -145,8 +145,8 @@ impl Workload for ListAppend {
             key: credit,
             amount,
         });
-        let first = chance.below(LISTS);
-        let appended: Vec<u64> = (0..=chance.below(3)).map(|n| (first + n) % LISTS).collect();
+        let first = rng.below(LISTS);
+        let appended: Vec<u64> = (0..=rng.below(3)).map(|n| (first + n) % LISTS).collect();
         let entry = self.begin(client, now, None);
         (entry.appended, entry.read) = (appended.clone(), read);
         let value = Bytes::copy_from_slice(&entry.element.to_le_bytes());
@@ -154,18 +154,18 @@ impl Workload for ListAppend {
             key: list(*key),
             value: value.clone(),
         }));
-        if chance.one_in(1, 2) {
+        if rng.one_in(1, 2) {
             // Reversing the steps makes another shard the coordinator.
             steps.reverse();
         }
         encode(&Operation::Transact { steps })
     }
 
-    fn answered(&mut self, client: u32, now: Time, answer: &Answer) {
+    fn answered(&mut self, client: u32, now: Time, response: &Answer) {
         let Some((element, keys)) = self.pending.remove(&client) else {
             return;
         };
-        let outcome = match answer {
+        let outcome = match response {
             Answer::Done(body) => Outcome::decode(body.clone()).ok(),
             Answer::Refused(_) => Some(Outcome::Refused {
                 reason: Bytes::new(),
@@ -199,12 +199,12 @@ impl Workload for ListAppend {
     }
 
     fn closing(&self) -> Vec<Bytes> {
-        let keys = everything();
+        let keys = all_keys();
         vec![encode(&Operation::Read { keys }); 2]
     }
 
     fn ask(&mut self, client: u32, now: Time, _: Bytes) {
-        self.begin(client, now, Some(everything()));
+        self.begin(client, now, Some(all_keys()));
     }
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {

@@ -23,8 +23,8 @@ pub fn hold<A: Algorithm>(
     for seed in seeds {
         let outcome = run_with::<A>(seed, settings, adjust, None);
         if let Some(violation) = &outcome.violation {
-            let how = how_to_replay::<A>(&outcome, settings, adjust);
-            panic!("{violation}\n{}\n{how}", outcome.drawn);
+            let replay_hint = how_to_replay::<A>(&outcome, settings, adjust);
+            panic!("{violation}\n{}\n{replay_hint}", outcome.drawn);
         }
         sum.add(&outcome);
     }
@@ -112,8 +112,8 @@ fn how_to_replay<A: Algorithm>(
         adjust(&mut adjusted);
         format!("{adjusted:?}") != format!("{drawn:?}")
     });
-    let usual = Settings::default();
-    let has_limits = (settings.safety, settings.liveness) != (usual.safety, usual.liveness);
+    let defaults = Settings::default();
+    let has_limits = (settings.safety, settings.liveness) != (defaults.safety, defaults.liveness);
     let name = name_of::<A>();
     let call = format!("run_with::<{name}>({seed}, &settings, &adjust, None)");
     if is_adjusted || has_limits {

@@ -31,9 +31,9 @@ struct Crash;
 /// The crash unwinds like a panic, so destructors run. An open transaction's destructor must roll
 /// it back.
 pub fn may_crash() {
-    let crashes = CHANCE.with_borrow_mut(|chance| {
-        let chance = chance.as_mut();
-        chance.is_some_and(|chance| chance.one_in(1, CRASH_ONE_IN))
+    let crashes = CHANCE.with_borrow_mut(|rng| {
+        let rng = rng.as_mut();
+        rng.is_some_and(|rng| rng.one_in(1, CRASH_ONE_IN))
     });
     if crashes {
         resume_unwind(Box::new(Crash));
@@ -42,14 +42,14 @@ pub fn may_crash() {
 
 /// Runs a node's work. Returns false if the node crashed during it.
 #[inline]
-pub(super) fn survives(chance: &mut Option<Chance>, work: impl FnOnce()) -> bool {
-    if chance.is_none() {
+pub(super) fn survives(rng: &mut Option<Chance>, work: impl FnOnce()) -> bool {
+    if rng.is_none() {
         work();
         return true;
     }
-    CHANCE.set(chance.take());
+    CHANCE.set(rng.take());
     let result = catch_unwind(AssertUnwindSafe(work));
-    *chance = CHANCE.take();
+    *rng = CHANCE.take();
     match result {
         Ok(()) => true,
         Err(panic) if panic.is::<Crash>() => false,
@@ -59,9 +59,9 @@ pub(super) fn survives(chance: &mut Option<Chance>, work: impl FnOnce()) -> bool
 
 /// Runs `work` with [`may_crash`] disabled.
 pub(super) fn undisturbed<T>(work: impl FnOnce() -> T) -> T {
-    let chance = CHANCE.take();
+    let rng = CHANCE.take();
     let done = work();
-    CHANCE.set(chance);
+    CHANCE.set(rng);
     done
 }
 
@@ -72,14 +72,14 @@ mod tests {
     #[test]
     fn only_a_simulated_node_crashes() {
         (0..10 * CRASH_ONE_IN).for_each(|_| may_crash());
-        let mut chance = None;
-        assert!(survives(&mut chance, may_crash));
-        chance = Some(Chance::new(1, 1));
+        let mut rng = None;
+        assert!(survives(&mut rng, may_crash));
+        rng = Some(Chance::new(1, 1));
         let work = || (0..100 * CRASH_ONE_IN).for_each(|_| may_crash());
-        assert!(!survives(&mut chance, work));
-        assert!(chance.is_some());
-        assert!(survives(&mut chance, || undisturbed(work)));
-        assert!(chance.is_some());
+        assert!(!survives(&mut rng, work));
+        assert!(rng.is_some());
+        assert!(survives(&mut rng, || undisturbed(work)));
+        assert!(rng.is_some());
         (0..10 * CRASH_ONE_IN).for_each(|_| may_crash());
     }
 }

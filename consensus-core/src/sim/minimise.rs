@@ -35,12 +35,12 @@ impl Minimal {
 /// [`Settings::liveness`]. To replay with other limits, use [`run_with`](super::run_with).
 #[must_use]
 pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
-    let usual = Settings::default();
+    let defaults = Settings::default();
     let mut line = format!("cargo xtask sim --algorithm {algorithm} --seed {seed}");
     if let Some(nodes) = settings.nodes {
         line.push_str(&format!(" --nodes {nodes}"));
     }
-    if settings.operations != usual.operations {
+    if settings.operations != defaults.operations {
         line.push_str(&format!(" --operations {}", settings.operations));
     }
     if settings.faults != KINDS {
@@ -55,18 +55,18 @@ pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     line
 }
 
-/// Shrinks a failing run. `again` reruns the same seed with different settings. Each fault kind has
+/// Shrinks a failing run. `rerun` reruns the same seed with different settings. Each fault kind has
 /// its own random stream, so kinds that play no part in the failure can be removed.
 ///
 /// Returns `None` if the run does not fail with `settings`.
 #[must_use]
-pub fn minimise(settings: &Settings, again: &dyn Fn(&Settings) -> Outcome) -> Option<Minimal> {
+pub fn minimise(settings: &Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> Option<Minimal> {
     let mut best = Shrinker {
         settings: Settings {
             trace: false,
             ..settings.clone()
         },
-        outcome: again(settings),
+        outcome: rerun(settings),
         property: "",
         tried: 1,
     };
@@ -76,15 +76,15 @@ pub fn minimise(settings: &Settings, again: &dyn Fn(&Settings) -> Outcome) -> Op
     if let Some(drawn) = best.outcome.drawn_faults() {
         best.settings.faults = drawn;
     }
-    best.faults(again);
-    best.operations(again);
-    best.nodes(again);
-    best.faults(again);
+    best.faults(rerun);
+    best.operations(rerun);
+    best.nodes(rerun);
+    best.faults(rerun);
     let settings = Settings {
         trace: true,
         ..best.settings
     };
-    let outcome = again(&settings);
+    let outcome = rerun(&settings);
     Some(Minimal {
         settings,
         outcome,
@@ -101,9 +101,9 @@ struct Shrinker {
 
 impl Shrinker {
     /// Adopts `smaller` if it violates the same property in no more events.
-    fn keep(&mut self, smaller: Settings, again: &dyn Fn(&Settings) -> Outcome) -> bool {
+    fn try_smaller(&mut self, smaller: Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> bool {
         self.tried += 1;
-        let outcome = again(&smaller);
+        let outcome = rerun(&smaller);
         let breaks = outcome
             .violation
             .as_ref()
@@ -117,37 +117,37 @@ impl Shrinker {
     }
 
     /// Removes fault kinds in halves first, down to one at a time.
-    fn faults(&mut self, again: &dyn Fn(&Settings) -> Outcome) {
+    fn faults(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         let mut piece = self.settings.faults.len().div_ceil(2);
         while piece > 0 {
-            let mut at = 0;
-            while at < self.settings.faults.len() {
+            let mut position = 0;
+            while position < self.settings.faults.len() {
                 let mut faults: Vec<FaultKind> = self.settings.faults.clone();
-                faults.drain(at..(at + piece).min(faults.len()));
-                if !self.keep(
+                faults.drain(position..(position + piece).min(faults.len()));
+                if !self.try_smaller(
                     Settings {
                         faults,
                         ..self.settings.clone()
                     },
-                    again,
+                    rerun,
                 ) {
-                    at += piece;
+                    position += piece;
                 }
             }
             piece /= 2;
         }
     }
 
-    fn operations(&mut self, again: &dyn Fn(&Settings) -> Outcome) {
+    fn operations(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         let (mut low, mut high) = (0, self.settings.operations);
         while low + 1 < high {
             let operations = low + (high - low) / 2;
-            if self.keep(
+            if self.try_smaller(
                 Settings {
                     operations,
                     ..self.settings.clone()
                 },
-                again,
+                rerun,
             ) {
                 high = operations;
             } else {
@@ -156,14 +156,14 @@ impl Shrinker {
         }
     }
 
-    fn nodes(&mut self, again: &dyn Fn(&Settings) -> Outcome) {
+    fn nodes(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         for nodes in 2..self.outcome.nodes {
-            if self.keep(
+            if self.try_smaller(
                 Settings {
                     nodes: Some(nodes),
                     ..self.settings.clone()
                 },
-                again,
+                rerun,
             ) {
                 return;
             }

@@ -14,7 +14,7 @@ struct Link {
     /// Arrival time of the last message sent, to preserve order.
     latest: u64,
     /// Extra delay of every message on this link.
-    longer: u64,
+    extra_delay: u64,
 }
 
 /// Network delays, in nanoseconds, and fault rates.
@@ -63,11 +63,11 @@ impl NetworkConfig {
 
 /// The arrival times of one message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Fate {
+pub(crate) struct Delivery {
     /// When the message arrives, or `None` if it is lost.
-    pub(crate) arrives: Option<u64>,
+    pub(crate) arrives_at: Option<u64>,
     /// When its duplicate arrives, if any.
-    pub(crate) again: Option<u64>,
+    pub(crate) duplicate_at: Option<u64>,
 }
 
 /// How many messages each network fault affected.
@@ -86,20 +86,20 @@ pub(crate) struct Network {
     links: Vec<Link>,
     pub(crate) config: NetworkConfig,
     /// Links between these nodes are immune to faults. They form the core of the liveness phase.
-    pub(crate) sheltered: Vec<bool>,
+    pub(crate) protected: Vec<bool>,
     pub(crate) fault_counts: FaultCounts,
-    chance: Chance,
+    rng: Chance,
 }
 
 impl Network {
-    pub(crate) fn new(count: usize, config: NetworkConfig, chance: Chance) -> Self {
+    pub(crate) fn new(count: usize, config: NetworkConfig, rng: Chance) -> Self {
         Self {
             count,
             links: vec![Link::default(); count * count],
             config,
-            sheltered: vec![false; count],
+            protected: vec![false; count],
             fault_counts: FaultCounts::default(),
-            chance,
+            rng,
         }
     }
 
@@ -119,9 +119,9 @@ impl Network {
         link.clogged = link.clogged.max(until);
     }
 
-    /// Adds `more` to the delay of every message on this link.
-    pub(crate) fn lengthen(&mut self, from: usize, to: usize, more: u64) {
-        self.links[from * self.count + to].longer = more;
+    /// Adds `extra_delay` to the delay of every message on this link.
+    pub(crate) fn lengthen(&mut self, from: usize, to: usize, extra_delay: u64) {
+        self.links[from * self.count + to].extra_delay = extra_delay;
     }
 
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
@@ -137,14 +137,14 @@ impl Network {
     }
 
     /// Opens every link among `core` and protects it from network faults.
-    pub(crate) fn shelter(&mut self, core: &[usize]) {
+    pub(crate) fn protect(&mut self, core: &[usize]) {
         for &from in core {
-            self.sheltered[from] = true;
+            self.protected[from] = true;
             for &to in core {
                 let link = &mut self.links[from * self.count + to];
-                let longer = link.longer;
+                let longer = link.extra_delay;
                 *link = Link {
-                    longer,
+                    extra_delay: longer,
                     ..Link::default()
                 };
             }
@@ -152,54 +152,60 @@ impl Network {
     }
 
     #[inline]
-    pub(crate) fn route(&mut self, now: u64, from: usize, to: usize, kind: &'static str) -> Fate {
+    pub(crate) fn route(
+        &mut self,
+        now: u64,
+        from: usize,
+        to: usize,
+        kind: &'static str,
+    ) -> Delivery {
         let link = &mut self.links[from * self.count + to];
         if link.closed > 0 {
             self.fault_counts.blocked += 1;
-            return Fate::default();
+            return Delivery::default();
         }
         let config = &self.config;
-        let sheltered = self.sheltered[from] && self.sheltered[to];
+        let is_protected = self.protected[from] && self.protected[to];
         // One random value decides all faults, using 16 bits for each.
-        let bits = if sheltered {
+        let bits = if is_protected {
             u64::MAX
         } else {
-            self.chance.bits()
+            self.rng.bits()
         };
         let hit = |rate: Rate, lane: u32| {
             rate.0 > 0 && ((bits >> (16 * lane)) & 0xffff) * 1_000_000 < u64::from(rate.0) << 16
         };
-        if hit(config.drop, 0) && config.only.is_none_or(|only| only == kind) {
+        if hit(config.drop, 0) && config.only.is_none_or(|only_kind| only_kind == kind) {
             self.fault_counts.dropped += 1;
-            return Fate::default();
+            return Delivery::default();
         }
         let jitter = if config.jitter == 0 {
             0
         } else if config.tailed {
-            self.chance.exponential(config.jitter)
+            self.rng.exponential(config.jitter)
         } else {
-            self.chance.below(2 * config.jitter)
+            self.rng.below(2 * config.jitter)
         };
-        let slower = if sheltered { 1 } else { config.slower };
-        let mut arrives = now + (config.least + link.longer + jitter) * slower;
-        if slower > 1 || link.clogged > arrives {
+        let slower = if is_protected { 1 } else { config.slower };
+        let mut arrives_at = now + (config.least + link.extra_delay + jitter) * slower;
+        if slower > 1 || link.clogged > arrives_at {
             self.fault_counts.delayed += 1;
-            arrives = arrives.max(link.clogged);
+            arrives_at = arrives_at.max(link.clogged);
         }
         if hit(config.reorder, 1) {
             self.fault_counts.reordered += 1;
-            arrives += self.chance.exponential(4 * (config.least + config.jitter));
+            arrives_at += self.rng.exponential(4 * (config.least + config.jitter));
         } else if config.ordered {
-            arrives = arrives.max(link.latest);
-            link.latest = arrives;
+            arrives_at = arrives_at.max(link.latest);
+            link.latest = arrives_at;
         }
-        let again = hit(config.dup, 2).then(|| {
+        let duplicate_at = hit(config.dup, 2).then(|| {
             self.fault_counts.doubled += 1;
-            arrives + self.chance.exponential(config.echo)
+            arrives_at + self.rng.exponential(config.echo)
         });
-        Fate {
-            arrives: Some(arrives),
-            again,
+        Delivery {
+            arrives_at: Some(arrives_at),
+            duplicate_at,
         }
     }
 }
@@ -216,12 +222,12 @@ mod tests {
     fn a_constant_link_delays_by_its_constant() {
         let mut network = network(NetworkConfig::constant(7));
         for now in [0, 5, 100] {
-            let fate = network.route(now, 0, 1, "X");
+            let delivery = network.route(now, 0, 1, "X");
             assert_eq!(
-                fate,
-                Fate {
-                    arrives: Some(now + 7),
-                    again: None
+                delivery,
+                Delivery {
+                    arrives_at: Some(now + 7),
+                    duplicate_at: None
                 }
             );
         }
@@ -233,10 +239,10 @@ mod tests {
         network.close(0, 1);
         network.close(0, 1);
         network.open(0, 1);
-        assert_eq!(network.route(0, 0, 1, "X"), Fate::default());
-        assert!(network.route(0, 1, 0, "X").arrives.is_some());
+        assert_eq!(network.route(0, 0, 1, "X"), Delivery::default());
+        assert!(network.route(0, 1, 0, "X").arrives_at.is_some());
         network.open(0, 1);
-        assert!(network.route(0, 0, 1, "X").arrives.is_some());
+        assert!(network.route(0, 0, 1, "X").arrives_at.is_some());
     }
 
     #[test]
@@ -249,12 +255,12 @@ mod tests {
         });
         let lost = |network: &mut Network, to, kind| {
             (0..10_000)
-                .filter(|_| network.route(0, 0, to, kind).arrives.is_none())
+                .filter(|_| network.route(0, 0, to, kind).arrives_at.is_none())
                 .count()
         };
         assert!((2_300..2_700).contains(&lost(&mut network, 1, "X")));
         assert_eq!(lost(&mut network, 1, "Y"), 0);
-        network.shelter(&[0, 1]);
+        network.protect(&[0, 1]);
         assert_eq!(lost(&mut network, 1, "X"), 0);
         assert!(lost(&mut network, 2, "X") > 0);
     }
@@ -269,12 +275,12 @@ mod tests {
         let mut network = network(config);
         let mut latest = 0;
         for now in 0..1_000 {
-            let arrives = network
+            let arrives_at = network
                 .route(now, 0, 1, "X")
-                .arrives
+                .arrives_at
                 .expect("nothing is lost");
-            assert!(arrives >= latest);
-            latest = arrives;
+            assert!(arrives_at >= latest);
+            latest = arrives_at;
         }
     }
 }

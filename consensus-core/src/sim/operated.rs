@@ -45,28 +45,29 @@ impl Operation {
             changes_members: tasks != OperatorTasks::ReplaceDisks,
             loses_disks: tasks == OperatorTasks::ReplaceDisks || injects(FaultKind::Wipe),
             holds_nodes: injects(FaultKind::Kill),
-            mixes,
+            mixes_procedures: mixes,
         };
         Self { duties, planted }
     }
 
-    /// The numbers of initial members and of all nodes. `usual` is that of a run without an operator.
+    /// The numbers of initial members and of all nodes. `default_count` is that of a run without an
+    /// operator.
     pub(super) fn draw_nodes(
         &self,
         seed: u64,
         settings: &Settings,
         contract: Contract,
-        usual: usize,
+        default_count: usize,
     ) -> (usize, usize) {
-        let mut chance = Chance::new(seed, purpose::OPERATED_NODES);
-        let drawn = [1, 1, 2, 3, 3, 3, 4, 5, 5, 6, 7][chance.below(11) as usize];
+        let mut rng = Chance::new(seed, purpose::OPERATED_NODES);
+        let drawn = [1, 1, 2, 3, 3, 3, 4, 5, 5, 6, 7][rng.below(11) as usize];
         let initial = match settings.nodes {
-            None if self.duties.mixes => drawn,
-            _ => usual,
+            None if self.duties.mixes_procedures => drawn,
+            _ => default_count,
         };
         let may_grow = self.duties.changes_members && contract == Contract::ReplicatedLog;
         let spare = match may_grow {
-            true => chance.within(2..=5) as usize,
+            true => rng.within(2..=5) as usize,
             false => 0,
         };
         (initial, initial + spare)
@@ -74,8 +75,8 @@ impl Operation {
 
     /// Randomly enables quiescence for this seed, even if the test has not asked for it.
     pub(super) fn draw_quiescence(&self, seed: u64) -> Option<u8> {
-        let mut chance = Chance::new(seed, purpose::OPERATED_REST);
-        (self.duties.mixes && chance.one_in(1, 3)).then(|| chance.below(4) as u8)
+        let mut rng = Chance::new(seed, purpose::OPERATED_QUIESCENCE);
+        (self.duties.mixes_procedures && rng.one_in(1, 3)).then(|| rng.below(4) as u8)
     }
 
     /// Creates a world whose nodes have disk IDs, and possibly different options, and its operator.
@@ -88,9 +89,9 @@ impl Operation {
         plan: WorldPlan<'_>,
     ) -> Result<(Box<dyn AnyWorld + 'a>, Operator), String> {
         let (seed, initial_members) = (plan.seed, plan.initial_members);
-        let mut chance = Chance::new(seed, purpose::OPERATED_WORLD);
-        let mut world = subject.world(plan, self.duties.mixes.then_some(&mut chance))?;
-        let bootstrap = match chance.below(3) {
+        let mut rng = Chance::new(seed, purpose::OPERATED_WORLD);
+        let mut world = subject.world(plan, self.duties.mixes_procedures.then_some(&mut rng))?;
+        let bootstrap = match rng.below(3) {
             // Without rosters, a node cannot tell its peers that its disk is blank.
             _ if !world.has_rosters => BootstrapDisks::Recorded,
             0 => BootstrapDisks::Recorded,
@@ -101,7 +102,7 @@ impl Operation {
         let is_initial: Vec<_> = world
             .members
             .iter()
-            .map(|it| initial_members.contains(it))
+            .map(|node| initial_members.contains(node))
             .collect();
         identities.bootstrap(&is_initial);
         world.identities = Some(identities);
@@ -119,9 +120,9 @@ impl Operation {
 
     /// Slows the clients down, so that their operations last for a long history of changes.
     pub(super) fn pace(&self, seed: u64, clients: &mut Clients) {
-        let mut chance = Chance::new(seed, purpose::OPERATED_PACE);
-        if self.duties.mixes {
-            clients.think = clients.count as u64 * chance.within(10 * MILLI..=SLOWEST_PACE);
+        let mut rng = Chance::new(seed, purpose::OPERATED_PACE);
+        if self.duties.mixes_procedures {
+            clients.think_time = clients.count as u64 * rng.within(10 * MILLI..=SLOWEST_PACE);
         }
     }
 }

@@ -24,7 +24,7 @@ use core::time::Duration;
 const MILLI: u64 = 1_000_000;
 
 /// Operations that the healed core must complete for every client.
-const OWED: u64 = 3;
+const REQUIRED_OPERATIONS: u64 = 3;
 
 /// Replaces the client number in the IDs of an operator's requests.
 const OPERATOR: u64 = 0xffff;
@@ -45,7 +45,7 @@ pub(super) enum Phase {
 pub(crate) struct Clients {
     pub(crate) count: usize,
     /// Mean pause between a response and the next operation.
-    pub(crate) think: u64,
+    pub(crate) think_time: u64,
     /// Timeout of an operation.
     pub(crate) timeout: u64,
 }
@@ -64,7 +64,7 @@ struct Client {
     /// It has a session, or the contract needs none.
     opened: bool,
     /// The node that it calls next.
-    place: usize,
+    node_index: usize,
     /// Operations completed in the liveness phase.
     done: u64,
     /// Consecutive rejections. Each doubles the retry delay.
@@ -72,11 +72,11 @@ struct Client {
 }
 
 /// A call that a node of the healed core has received.
-struct Received {
+struct ReceivedCall {
     id: CallId,
-    place: usize,
+    node_index: usize,
     only_reads: bool,
-    answer: Option<Answer>,
+    response: Option<Answer>,
     /// A later call of the same kind that the node had completed when this call's client gave up.
     overtaken_by: Option<CallId>,
 }
@@ -89,11 +89,11 @@ pub(crate) struct Phases<'a> {
     workload: Box<dyn Workload>,
     clients: Vec<Client>,
     behaviour: Clients,
-    chance: Chance,
+    rng: Chance,
     /// Decides which calls are retried, in seeds whose clients retry.
     repeating: Option<Chance>,
     /// Operations that may still begin in the safety phase.
-    left: u64,
+    operations_left: u64,
     pub(super) phase: Phase,
     /// The minimum size of the core.
     needed: usize,
@@ -113,7 +113,7 @@ pub(crate) struct Phases<'a> {
     /// the workload allows it.
     has_sessions: bool,
     /// The calls to which nodes of the core must respond, in order.
-    received: Vec<Received>,
+    received: Vec<ReceivedCall>,
     pub(crate) answered: u64,
     pub(crate) unknown: u64,
     /// Why the service permanently rejected an operation.
@@ -142,9 +142,9 @@ impl<'a> Phases<'a> {
                 })
                 .collect(),
             behaviour,
-            chance: Chance::new(0, purpose::WORKLOAD),
+            rng: Chance::new(0, purpose::WORKLOAD),
             repeating: None,
-            left: 0,
+            operations_left: 0,
             phase: Phase::Safety,
             needed,
             core: Vec::new(),
@@ -163,15 +163,15 @@ impl<'a> Phases<'a> {
     }
 
     /// Runs all phases and checks the result.
-    pub(crate) fn whole(
+    pub(crate) fn run_all(
         &mut self,
         seed: u64,
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
         self.begin(seed, settings)?;
         self.until(Phase::Lingering)?;
-        if !self.faults.lingers.is_zero() && self.phase < Phase::Liveness {
-            self.deadline(self.faults.lingers, 1);
+        if !self.faults.min_linger.is_zero() && self.phase < Phase::Liveness {
+            self.deadline(self.faults.min_linger, 1);
             self.until(Phase::Liveness)?;
         }
         let core = match self.operator {
@@ -180,27 +180,28 @@ impl<'a> Phases<'a> {
         };
         self.begin_liveness(core, settings)?;
         self.until(Phase::Over)?;
-        self.judge(settings)
+        self.check_run(settings)
     }
 
     /// Starts nodes, faults and clients.
     pub(super) fn begin(&mut self, seed: u64, settings: &Settings) -> Result<(), Violation> {
-        self.chance = Chance::new(seed, purpose::WORKLOAD);
+        self.rng = Chance::new(seed, purpose::WORKLOAD);
         self.has_sessions =
             self.world.contract == Contract::ReplicatedLog && self.workload.may_repeat();
         let mut repeating = Chance::new(seed, purpose::REPEAT);
         if self.has_sessions && repeating.one_in(1, 2) {
             self.repeating = Some(repeating);
         }
-        self.left = settings.operations;
-        for place in 0..self.world.nodes.len() {
-            self.world.start(place)?;
+        self.operations_left = settings.operations;
+        for node_index in 0..self.world.nodes.len() {
+            self.world.start(node_index)?;
         }
         self.faults.begin(&mut *self.world);
         self.operate_later();
         for client in 0..self.clients.len() {
-            self.clients[client].place = self.chance.below(self.world.nodes.len() as u64) as usize;
-            self.later(client, MILLI);
+            self.clients[client].node_index =
+                self.rng.below(self.world.nodes.len() as u64) as usize;
+            self.schedule_client(client, MILLI);
         }
         self.deadline(settings.safety, 1);
         Ok(())
@@ -222,33 +223,38 @@ impl<'a> Phases<'a> {
     }
 
     /// Checks a run that is over. Returns how often each property was checked.
-    pub(super) fn judge(
+    pub(super) fn check_run(
         &mut self,
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
-        let is_served = self.closing.is_empty() && self.clients.iter().all(|it| it.done >= OWED);
+        let is_served = self.closing.is_empty()
+            && self
+                .clients
+                .iter()
+                .all(|client| client.done >= REQUIRED_OPERATIONS);
         if !is_served && self.owes_progress {
             let stuck = || self.stuck(settings.liveness);
             return Err(self.refused.map_or_else(stuck, permanent_rejection));
         }
-        let mut judged = self.workload.judge()?;
-        judged.extend(self.judge_members()?);
+        let mut checks = self.workload.judge()?;
+        checks.extend(self.check_members()?);
         if self.has_sessions {
-            judged.push(("answers", self.check_responses()?));
+            checks.push(("answers", self.check_responses()?));
         }
         if let Some(guarantees) = &self.world.guarantees {
-            judged.extend(guarantees.verdict()?);
+            checks.extend(guarantees.verdict()?);
         }
-        judged.push((
+        checks.push((
             "liveness",
             self.clients.iter().map(|client| client.done).sum(),
         ));
-        Ok(judged)
+        Ok(checks)
     }
 
-    fn deadline(&mut self, after: Duration, which: u32) {
-        let at = self.world.now() + after;
-        self.world.call_at(at, Callback::Deadline(which).word());
+    fn deadline(&mut self, after: Duration, deadline_id: u32) {
+        let due_at = self.world.now() + after;
+        self.world
+            .call_at(due_at, Callback::Deadline(deadline_id).word());
     }
 
     fn until(&mut self, phase: Phase) -> Result<(), Violation> {
@@ -271,31 +277,31 @@ impl<'a> Phases<'a> {
 
     /// Lets faults and clients react to what the nodes have done.
     pub(super) fn react(&mut self) -> Result<(), Violation> {
-        while let Some((place, kind)) = self.world.stopped.pop() {
-            self.faults.stopped(&mut *self.world, place, kind);
+        while let Some((node_index, kind)) = self.world.stopped.pop() {
+            self.faults.stopped(&mut *self.world, node_index, kind);
         }
-        while let Some(place) = self.world.trapped.pop() {
-            self.faults.trapped(&mut *self.world, place)?;
+        while let Some(node_index) = self.world.trapped.pop() {
+            self.faults.trapped(&mut *self.world, node_index)?;
         }
-        while let Some(place) = self.world.shortened.pop() {
-            self.faults.shortened(&mut *self.world, place)?;
+        while let Some(node_index) = self.world.shortened.pop() {
+            self.faults.shortened(&mut *self.world, node_index)?;
         }
-        while let Some(place) = self
+        while let Some(node_index) = self
             .world
             .identities
             .as_mut()
-            .and_then(|it| it.replaying.pop())
+            .and_then(|identities| identities.replaying.pop())
         {
-            self.faults.replays(&mut *self.world, place);
+            self.faults.replays(&mut *self.world, node_index);
         }
-        self.answers()
+        self.handle_responses()
     }
 
     fn called(&mut self, callback: Callback) -> Result<(), Violation> {
         match callback {
             Callback::Inject(source) => self.faults.inject(&mut *self.world, source),
-            Callback::End(ending) => self.faults.ended(&mut *self.world, ending),
-            Callback::Client(client) => self.ask(client as usize),
+            Callback::End(repair_index) => self.faults.on_healed(&mut *self.world, repair_index),
+            Callback::Client(client) => self.send_call(client as usize),
             Callback::Timeout(client, call) => self.timeout(client as usize, call),
             Callback::Operator => self.operate(),
             Callback::Deadline(1) => {
@@ -311,26 +317,26 @@ impl<'a> Phases<'a> {
 
     /// The nodes whose disks are not damaged.
     pub(super) fn intact(&self) -> Vec<usize> {
-        let places = 0..self.world.nodes.len();
-        places
-            .filter(|place| self.world.nodes[*place].disk.damage.is_none())
+        let node_indexes = 0..self.world.nodes.len();
+        node_indexes
+            .filter(|node_index| self.world.nodes[*node_index].disk.damage.is_none())
             .collect()
     }
 
     /// Picks a core that could make progress, in a run without an operator.
     pub(super) fn draw_core(&self, seed: u64) -> Vec<usize> {
-        let mut chance = Chance::new(seed, purpose::CORE);
-        let (needed, mut sound) = (self.needed, self.intact());
-        let size = if chance.one_in(1, 2) {
+        let mut rng = Chance::new(seed, purpose::CORE);
+        let (needed, mut intact) = (self.needed, self.intact());
+        let size = if rng.one_in(1, 2) {
             needed
         } else {
-            sound.len()
+            intact.len()
         };
-        while sound.len() > size.max(needed) {
-            sound.swap_remove(chance.below(sound.len() as u64) as usize);
+        while intact.len() > size.max(needed) {
+            intact.swap_remove(rng.below(intact.len() as u64) as usize);
         }
-        sound.sort_unstable();
-        sound
+        intact.sort_unstable();
+        intact
     }
 
     /// Heals `core`, and leaves all other faults in place forever.
@@ -345,9 +351,9 @@ impl<'a> Phases<'a> {
         self.core = core;
         self.faults.freeze(&mut *self.world, &self.core)?;
         for client in 0..self.clients.len() {
-            self.clients[client].place = self.somewhere();
+            self.clients[client].node_index = self.pick_node();
             if self.clients[client].call.is_none() {
-                self.later(client, MILLI);
+                self.schedule_client(client, MILLI);
             }
         }
         Ok(())
@@ -356,16 +362,16 @@ impl<'a> Phases<'a> {
     /// Checks that no node left a call without a response while it completed a later one. Returns
     /// the number of calls.
     fn check_responses(&self) -> Result<u64, Violation> {
-        let mut unanswered = self.received.iter().filter(|call| call.answer.is_none());
+        let mut unanswered = self.received.iter().filter(|call| call.response.is_none());
         let overtaken = unanswered.find_map(|call| Some((call, call.overtaken_by?)));
-        if let Some((call, later)) = overtaken {
+        if let Some((call, later_call)) = overtaken {
             let detail = format!(
                 "node {} never responded to call {} of client {}, but executed the later call {} of client {}",
-                call.place + 1,
+                call.node_index + 1,
                 call.id.0 >> 16,
                 call.id.0 & 0xffff,
-                later.0 >> 16,
-                later.0 & 0xffff
+                later_call.0 >> 16,
+                later_call.0 & 0xffff
             );
             return Err(Violation {
                 property: "answers",
@@ -384,12 +390,12 @@ impl<'a> Phases<'a> {
             return;
         };
         let call = &self.received[number];
-        let shows_it = |later: &&Received| {
-            (later.place, later.only_reads) == (call.place, call.only_reads)
-                && matches!(later.answer, Some(Answer::Done(_)))
+        let shows_it = |later_call: &&ReceivedCall| {
+            (later_call.node_index, later_call.only_reads) == (call.node_index, call.only_reads)
+                && matches!(later_call.response, Some(Answer::Done(_)))
         };
-        let later = self.received[number + 1..].iter().find(shows_it);
-        self.received[number].overtaken_by = later.map(|later| later.id);
+        let later_call = self.received[number + 1..].iter().find(shows_it);
+        self.received[number].overtaken_by = later_call.map(|later_call| later_call.id);
     }
 
     fn stuck(&self, limit: Duration) -> Violation {
@@ -397,12 +403,12 @@ impl<'a> Phases<'a> {
             .clients
             .iter()
             .enumerate()
-            .filter(|(_, client)| client.done < OWED);
+            .filter(|(_, client)| client.done < REQUIRED_OPERATIONS);
         let waiting: Vec<_> = waiting
             .map(|(i, client)| {
                 format!(
                     "client {i} at node {} has completed {}",
-                    client.place + 1,
+                    client.node_index + 1,
                     client.done
                 )
             })
@@ -410,10 +416,10 @@ impl<'a> Phases<'a> {
         let core: Vec<_> = self
             .core
             .iter()
-            .map(|place| format!("{}", place + 1))
+            .map(|node_index| format!("{}", node_index + 1))
             .collect();
         let detail = format!(
-            "the healed core of nodes {} did not complete its operations within {limit:?}: {} (each client needs {OWED}), {} closing operations are left",
+            "the healed core of nodes {} did not complete its operations within {limit:?}: {} (each client needs {REQUIRED_OPERATIONS}), {} closing operations are left",
             core.join(", "),
             if waiting.is_empty() {
                 String::from("all clients are served")

@@ -8,7 +8,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 
 /// Makes a node's service each time that the node starts.
-pub(crate) type Serves<A> = Box<dyn Fn(NodeId) -> Box<dyn Service<A>>>;
+pub(crate) type ServiceFactory<A> = Box<dyn Fn(NodeId) -> Box<dyn Service<A>>>;
 
 /// The state that a crash loses.
 pub(crate) struct Process<A: Algorithm> {
@@ -72,8 +72,8 @@ impl<A: Protocol> Outlet<A::Message, A::Event> for Output<A> {
         self.messages.push((to, message, None));
     }
     #[inline]
-    fn early_message(&mut self, to: NodeId, message: A::Message, why: Early) {
-        self.messages.push((to, message, Some(why)));
+    fn early_message(&mut self, to: NodeId, message: A::Message, justification: Early) {
+        self.messages.push((to, message, Some(justification)));
     }
     #[inline]
     fn event(&mut self, event: A::Event) {
@@ -125,14 +125,15 @@ impl Clock {
 
     /// The world's time when this clock shows `local`, or just after.
     #[inline]
-    pub(crate) fn when(&self, local: Time) -> u64 {
-        let left = local.as_nanos().saturating_sub(self.local);
+    pub(crate) fn world_time(&self, local: Time) -> u64 {
+        let remaining = local.as_nanos().saturating_sub(self.local);
         if self.rate == Self::RATE {
-            return self.world.saturating_add(left);
+            return self.world.saturating_add(remaining);
         }
-        let left = (u128::from(left) * u128::from(Self::RATE)).div_ceil(u128::from(self.rate));
+        let remaining =
+            (u128::from(remaining) * u128::from(Self::RATE)).div_ceil(u128::from(self.rate));
         self.world
-            .saturating_add(u64::try_from(left).unwrap_or(u64::MAX))
+            .saturating_add(u64::try_from(remaining).unwrap_or(u64::MAX))
     }
 
     /// Its rate, in millionths.
@@ -166,7 +167,7 @@ pub(crate) struct Node {
     /// Extra delay before every batch, in nanoseconds.
     pub(crate) slow: u64,
     /// Incremented by every start and crash, which invalidates earlier scheduled events.
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     /// The world's time at which the node's timers are checked next.
     pub(crate) armed: u64,
     /// A batch is scheduled.
@@ -191,7 +192,7 @@ impl Node {
             clock: Clock::world(),
             paused: 0,
             slow: 0,
-            life: 0,
+            incarnation: 0,
             armed: u64::MAX,
             due: false,
             lazy: false,
@@ -216,9 +217,11 @@ mod tests {
             clock.skew(5_000, rate);
             assert_eq!(clock.read(5_000), Time::from_nanos(4_000));
             for local in [4_000, 4_001, 5_123, 1_000_000] {
-                let when = clock.when(Time::from_nanos(local));
-                assert!(clock.read(when) >= Time::from_nanos(local));
-                assert!(when == 5_000 || clock.read(when - 1) < Time::from_nanos(local));
+                let global_time = clock.world_time(Time::from_nanos(local));
+                assert!(clock.read(global_time) >= Time::from_nanos(local));
+                assert!(
+                    global_time == 5_000 || clock.read(global_time - 1) < Time::from_nanos(local)
+                );
             }
         }
     }

@@ -119,9 +119,9 @@ pub(super) fn run_subject(
     operation: Option<&Operation>,
 ) -> (Outcome, Operated) {
     let (mut shape, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
-    let usual = draw_nodes(&mut shape, settings);
-    let (count, all) = operation.map_or((usual, usual), |it| {
-        it.draw_nodes(seed, settings, contract, usual)
+    let default_count = draw_nodes(&mut shape, settings);
+    let (count, all) = operation.map_or((default_count, default_count), |operation| {
+        operation.draw_nodes(seed, settings, contract, default_count)
     });
     let world_config = draw_world(&mut shape);
     let mut outcome = Outcome {
@@ -130,8 +130,8 @@ pub(super) fn run_subject(
         ..Outcome::default()
     };
     let (initial_members, members) =
-        match first_nodes(count).and_then(|it| Ok((it, first_nodes(all)?))) {
-            Ok(both) => both,
+        match first_nodes(count).and_then(|initial| Ok((initial, first_nodes(all)?))) {
+            Ok(member_sets) => member_sets,
             Err(e) => return refuse(outcome, &e),
         };
     let drawn = subject.draw(seed, &initial_members);
@@ -143,7 +143,7 @@ pub(super) fn run_subject(
         _ => subject.needed(&initial_members),
     };
     let budget = all.saturating_sub(needed);
-    let outside = drawn.outside;
+    let outside = drawn.excluded_faults;
     let mut faults = draw_faults(seed, settings, outside, budget);
     faults.prolong(outside, drawn.harmful_after);
     outcome.drawn = describe(&drawn.options, &world_config, &faults);
@@ -163,10 +163,10 @@ pub(super) fn run_subject(
         group: None,
     };
     let (mut world, operator) = match set_up(subject, plan, operation) {
-        Ok(both) => both,
+        Ok(member_sets) => member_sets,
         Err(e) => return refuse(outcome, &e),
     };
-    world.loses = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
+    world.crash_damage = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
     world.trace = settings.trace.then(Vec::new);
     // A crash at a point that the state machine under test marks counts as a kill.
     if has_test_service && faults.is_on(FaultKind::Kill) {
@@ -182,10 +182,10 @@ pub(super) fn run_subject(
     }
     let mut run = Phases::new(world, faults, workload, clients, needed);
     run.operator = operator;
-    let result = catch_unwind(AssertUnwindSafe(|| run.whole(seed, settings)));
+    let result = catch_unwind(AssertUnwindSafe(|| run.run_all(seed, settings)));
     outcome.violation = match result {
-        Ok(Ok(judged)) => {
-            outcome.checks.extend(judged);
+        Ok(Ok(check_counts)) => {
+            outcome.checks.extend(check_counts);
             None
         }
         Ok(Err(violation)) => Some(violation),
@@ -201,7 +201,12 @@ pub(super) fn run_subject(
         outcome.expected = outcome.violation.take_if(expected);
     }
     outcome.trace = run.world.trace.take().unwrap_or_default();
-    (outcome, run.operator.map(|it| it.done).unwrap_or_default())
+    (
+        outcome,
+        run.operator
+            .map(|operator| operator.done)
+            .unwrap_or_default(),
+    )
 }
 
 /// Creates a world, and its operator if there is an `operation`.
@@ -246,7 +251,7 @@ pub(super) fn draw_faults(
 pub(super) fn draw_clients(shape: &mut Chance) -> Clients {
     Clients {
         count: 1 + shape.below(8) as usize,
-        think: shape.within(0..=40 * MILLI),
+        think_time: shape.within(0..=40 * MILLI),
         timeout: shape.within(100 * MILLI..=2_000 * MILLI),
     }
 }
@@ -269,8 +274,8 @@ pub(super) fn violation_of(panic: Box<dyn Any + Send>) -> Violation {
 
 /// The options that a seed draws for a cluster of `members`.
 pub(super) fn draw_options<A: Algorithm>(seed: u64, members: &Members) -> A::Options {
-    let mut chance = Chance::new(seed, purpose::OPTIONS);
-    A::draw(members, &mut |range| chance.within(range))
+    let mut rng = Chance::new(seed, purpose::OPTIONS);
+    A::draw(members, &mut |range| rng.within(range))
 }
 
 /// Precedes the kinds of fault in [`Outcome::drawn`].
@@ -279,9 +284,9 @@ const FAULTS: &str = " faults ";
 impl Outcome {
     /// Sets the counts of a run that has ended.
     pub(super) fn count(&mut self, run: &Phases<'_>) {
-        let (properties, judged) = run.world.checks();
+        let (properties, check_counts) = run.world.checks();
         self.checks
-            .extend(properties.iter().copied().zip(judged.iter().copied()));
+            .extend(properties.iter().copied().zip(check_counts.iter().copied()));
         if run.world.reads_back > 0 {
             self.checks
                 .insert("evicted entries are on disk", run.world.reads_back);
@@ -303,10 +308,10 @@ impl Outcome {
     }
 }
 
-pub(super) fn refuse(outcome: Outcome, why: &dyn core::fmt::Display) -> (Outcome, Operated) {
+pub(super) fn refuse(outcome: Outcome, reason: &dyn core::fmt::Display) -> (Outcome, Operated) {
     let violation = Violation {
         property: "configuration",
-        detail: format!("{why}"),
+        detail: format!("{reason}"),
     };
     let outcome = Outcome {
         violation: Some(violation),
@@ -323,13 +328,13 @@ pub(super) fn message(panic: &(dyn Any + Send)) -> String {
 }
 
 pub(super) fn draw_world(shape: &mut Chance) -> WorldConfig {
-    let mut up_to = |least: u64, most: u64| {
+    let mut up_to = |min: u64, max: u64| {
         // Roughly log-uniform, so that small values are as likely as large ones.
-        let doublings = (most / least.max(1)).max(1).ilog2();
-        let high = least << shape.below(u64::from(doublings) + 1);
-        shape.within(least..=high.max(least))
+        let doublings = (max / min.max(1)).max(1).ilog2();
+        let high = min << shape.below(u64::from(doublings) + 1);
+        shape.within(min..=high.max(min))
     };
-    let least = up_to(20_000, 4 * MILLI);
+    let min_latency = up_to(20_000, 4 * MILLI);
     let jitter = up_to(10_000, 8 * MILLI);
     let sync_least = up_to(10_000, 4 * MILLI);
     let sync_jitter = up_to(10_000, 4 * MILLI);
@@ -337,7 +342,7 @@ pub(super) fn draw_world(shape: &mut Chance) -> WorldConfig {
     let segment = up_to(1, 32);
     WorldConfig {
         weather: NetworkConfig {
-            least,
+            least: min_latency,
             jitter,
             tailed: shape.one_in(1, 2),
             ordered: shape.one_in(1, 2),

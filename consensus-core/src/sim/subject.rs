@@ -5,7 +5,7 @@ use super::{
     chance::Chance,
     guarantees::Guarantees,
     options::MakeWatch,
-    process::Serves,
+    process::ServiceFactory,
     run::draw_options,
     world::{AnyWorld, Hooked, World, WorldConfig},
 };
@@ -26,11 +26,11 @@ pub(super) struct WorldPlan<'a> {
 }
 
 /// The consequences of the options that a seed has drawn.
-pub(super) struct Drawn {
+pub(super) struct DrawnOptions {
     /// The options as text.
     pub(super) options: String,
     /// [`Algorithm::outside`].
-    pub(super) outside: &'static [FaultKind],
+    pub(super) excluded_faults: &'static [FaultKind],
     /// [`Algorithm::harmful_after`].
     pub(super) harmful_after: Duration,
     /// [`Algorithm::timeouts`].
@@ -48,7 +48,7 @@ pub(super) trait Subject<'a> {
     fn has_test_service(&self) -> bool;
 
     /// Draws the options that the methods below use.
-    fn draw(&mut self, seed: u64, initial_members: &Members) -> Drawn;
+    fn draw(&mut self, seed: u64, initial_members: &Members) -> DrawnOptions;
 
     /// [`Algorithm::needed`].
     fn needed(&self, members: &Members) -> usize;
@@ -69,7 +69,7 @@ pub(super) struct Typed<'a, A: Algorithm> {
     options: A::Options,
     /// Changes the options that the seed has drawn.
     adjust: &'a dyn Fn(&mut A::Options),
-    pub(super) serves: Option<Serves<A>>,
+    pub(super) service_factory: Option<ServiceFactory<A>>,
     /// If set, hosts send liveness probes, and each protocol is passed to this function.
     pub(super) prepare: Option<fn(&mut A)>,
     /// Is called with each protocol before its start, without liveness probes.
@@ -83,7 +83,7 @@ impl<'a, A: Algorithm> Typed<'a, A> {
         Self {
             options: A::Options::default(),
             adjust,
-            serves: None,
+            service_factory: None,
             prepare: None,
             plant: None,
             watch: None,
@@ -101,15 +101,15 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
     }
 
     fn has_test_service(&self) -> bool {
-        self.serves.is_some()
+        self.service_factory.is_some()
     }
 
-    fn draw(&mut self, seed: u64, initial_members: &Members) -> Drawn {
+    fn draw(&mut self, seed: u64, initial_members: &Members) -> DrawnOptions {
         self.options = draw_options::<A>(seed, initial_members);
         (self.adjust)(&mut self.options);
-        Drawn {
+        DrawnOptions {
             options: format!("{:?}", self.options),
-            outside: A::outside(&self.options),
+            excluded_faults: A::outside(&self.options),
             harmful_after: A::harmful_after(&self.options),
             timeouts: A::timeouts(&self.options),
         }
@@ -134,17 +134,18 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for Typed<'a, A> {
         if let Some(prepare) = self.prepare {
             world.host(prepare);
         }
-        if let Some(chance) = mixing {
+        if let Some(rng) = mixing {
             let mut all = Vec::new();
             for _ in 0..count {
-                let mut own = A::draw_for_node(&self.options, &mut |range| chance.within(range));
-                (self.adjust)(&mut own);
-                all.push(own);
+                let mut node_options =
+                    A::draw_for_node(&self.options, &mut |range| rng.within(range));
+                (self.adjust)(&mut node_options);
+                all.push(node_options);
             }
             world.set_node_options(all)?;
         }
         let mut world = Box::new(Hooked::new(world));
-        world.hooks.serves = self.serves.take();
+        world.hooks.service_factory = self.service_factory.take();
         let group = plan.group.unwrap_or_default();
         world.hooks.watch = self.watch.as_mut().map(|watch| watch(group));
         Ok(world)

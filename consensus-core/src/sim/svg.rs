@@ -25,7 +25,7 @@ const TOP: i64 = 112;
 /// Space for the text to the right of the last line.
 const RIGHT: i64 = 110;
 /// Maximum characters in a label.
-const FIT: usize = 36;
+const LABEL_CHARS_MAX: usize = 36;
 
 const STYLE: &str = "\
 text{font:11px ui-sans-serif,system-ui,sans-serif;fill:#222}\
@@ -48,7 +48,7 @@ pub(crate) fn draw(title: &str, nodes: u16, events: &[TraceEvent]) -> String {
         |event: &&TraceEvent| !matches!(event.what, What::Restarted { boot, .. } if boot.0 <= 1);
     let events: Vec<TraceEvent> = events.iter().filter(is_shown).cloned().collect();
     let mut picture = Picture::new(nodes, &events);
-    picture.lives();
+    picture.draw_lifelines();
     for (row, event) in events.iter().enumerate() {
         picture.row(row, event);
     }
@@ -61,7 +61,7 @@ struct Picture<'a> {
     /// The row and sender of each message.
     sent: SortedMap<u64, (usize, NodeId)>,
     /// Messages that were delivered or lost.
-    ended: SortedSet<u64>,
+    finished_messages: SortedSet<u64>,
     lines: String,
     marks: String,
     texts: String,
@@ -92,7 +92,7 @@ fn short(text: &str) -> String {
         }
     }
     let words = words.trim_end();
-    match words.char_indices().nth(FIT) {
+    match words.char_indices().nth(LABEL_CHARS_MAX) {
         None => words.to_string(),
         Some((end, _)) => format!("{}…", words[..end].trim_end()),
     }
@@ -101,14 +101,14 @@ fn short(text: &str) -> String {
 impl<'a> Picture<'a> {
     fn new(nodes: u16, events: &'a [TraceEvent]) -> Self {
         let mut sent = SortedMap::new();
-        let mut ended = SortedSet::new();
+        let mut finished_messages = SortedSet::new();
         for (row, event) in events.iter().enumerate() {
             match &event.what {
                 What::Sent { id, .. } => {
                     sent.insert(*id, (row, event.node));
                 }
                 What::Received { id, .. } | What::Lost { id, .. } => {
-                    ended.insert(*id);
+                    finished_messages.insert(*id);
                 }
                 _ => {}
             }
@@ -118,14 +118,14 @@ impl<'a> Picture<'a> {
             nodes,
             events,
             sent,
-            ended,
+            finished_messages,
             lines,
             marks,
             texts,
         }
     }
 
-    fn wide(&self) -> i64 {
+    fn width(&self) -> i64 {
         MARGIN + i64::from(self.nodes) * COLUMN + RIGHT
     }
 
@@ -142,22 +142,22 @@ impl<'a> Picture<'a> {
     }
 
     /// Draws a label to the right or left of a node's line.
-    fn beside(&mut self, node: NodeId, row: usize, class: &str, right: bool, text: &str) {
-        let (at, anchor) = if right {
+    fn draw_label(&mut self, node: NodeId, row: usize, class: &str, right: bool, text: &str) {
+        let (text_x, anchor) = if right {
             (x(node) + 9, "start")
         } else {
             (x(node) - 9, "end")
         };
         let _ = write!(
             self.texts,
-            "<text class=\"halo {class}\" x=\"{at}\" y=\"{}\" text-anchor=\"{anchor}\">{}</text>",
+            "<text class=\"halo {class}\" x=\"{text_x}\" y=\"{}\" text-anchor=\"{anchor}\">{}</text>",
             y(row) + 4,
             escape(text)
         );
     }
 
     /// Draws each node's line, dashed while the node is down.
-    fn lives(&mut self) {
+    fn draw_lifelines(&mut self) {
         let bottom = y(self.events.len());
         for node in (1..=self.nodes).map(NodeId) {
             let mut from = TOP - 20;
@@ -204,20 +204,20 @@ impl<'a> Picture<'a> {
                         "<circle class=\"early\" cx=\"{cx}\" cy=\"{cy}\" r=\"4\"/>"
                     );
                 }
-                if !self.ended.contains(id) {
+                if !self.finished_messages.contains(id) {
                     let end = x(node) + if right { 60 } else { -60 };
                     self.line("open", (x(node), y(row)), (end, y(row) + 14));
                 }
-                self.beside(node, row, "", right, &short(text));
+                self.draw_label(node, row, "", right, &short(text));
             }
             What::Received { id, .. } => {
-                if let Some((left, from)) = self.sent.get(id).copied() {
-                    self.line("message", (x(from), y(left)), (x(node), y(row)));
+                if let Some((sent_row, from)) = self.sent.get(id).copied() {
+                    self.line("message", (x(from), y(sent_row)), (x(node), y(row)));
                 }
             }
             What::Lost { id, to, .. } => {
-                if let Some((left, from)) = self.sent.get(id).copied() {
-                    let (from, to) = ((x(from), y(left)), (x(*to), y(row)));
+                if let Some((sent_row, from)) = self.sent.get(id).copied() {
+                    let (from, to) = ((x(from), y(sent_row)), (x(*to), y(row)));
                     let end = (
                         from.0 + (to.0 - from.0) * 2 / 3,
                         from.1 + (to.1 - from.1) * 2 / 3,
@@ -228,10 +228,10 @@ impl<'a> Picture<'a> {
             }
             What::Held { to, text, .. } => {
                 let text = format!("waits: {}", short(text));
-                self.beside(node, row, "held", *to >= node, &text);
+                self.draw_label(node, row, "held", *to >= node, &text);
             }
             What::Doubled { to, kind, .. } => {
-                self.beside(node, row, "", *to >= node, &format!("{kind} twice"));
+                self.draw_label(node, row, "", *to >= node, &format!("{kind} twice"));
             }
             What::Wrote { lsn, text, forced } => {
                 let class = if *forced { "record" } else { "record lazy" };
@@ -240,7 +240,7 @@ impl<'a> Picture<'a> {
                     self.marks,
                     "<rect class=\"{class}\" x=\"{left}\" y=\"{top}\" width=\"8\" height=\"8\"/>"
                 );
-                self.beside(node, row, "wrote", true, &format!("{lsn}: {}", short(text)));
+                self.draw_label(node, row, "wrote", true, &format!("{lsn}: {}", short(text)));
             }
             What::Synced { upto } => {
                 let (cx, cy) = (x(node), y(row));
@@ -248,7 +248,7 @@ impl<'a> Picture<'a> {
                     self.marks,
                     "<circle class=\"synced\" cx=\"{cx}\" cy=\"{cy}\" r=\"4\"/>"
                 );
-                self.beside(node, row, "", true, &format!("{upto} on disk"));
+                self.draw_label(node, row, "", true, &format!("{upto} on disk"));
             }
             What::Crashed { lost, .. } => {
                 self.cross((x(node), y(row)), 7);
@@ -257,21 +257,21 @@ impl<'a> Picture<'a> {
                     1 => String::from("crashes, 1 record lost"),
                     lost => format!("crashes, {lost} records lost"),
                 };
-                self.beside(node, row, "bad", true, &text);
+                self.draw_label(node, row, "bad", true, &text);
             }
             What::Restarted { boot, .. } => {
-                self.beside(node, row, "asked", true, &format!("starts, run {boot}"));
+                self.draw_label(node, row, "asked", true, &format!("starts, run {boot}"));
             }
-            What::Told(text) => self.beside(node, row, "told", true, &short(text)),
-            What::Answered(text) => self.beside(node, row, "told", true, &short(text)),
-            What::Input(text) => self.beside(node, row, "asked", false, &short(text)),
-            What::Fault(text) => self.beside(node, row, "bad", true, text),
+            What::Told(text) => self.draw_label(node, row, "told", true, &short(text)),
+            What::Answered(text) => self.draw_label(node, row, "told", true, &short(text)),
+            What::Input(text) => self.draw_label(node, row, "asked", false, &short(text)),
+            What::Fault(text) => self.draw_label(node, row, "bad", true, text),
         }
     }
 
     fn step(&mut self, row: usize, text: &str) {
-        let (at, wide) = (y(row), self.wide());
-        self.line("rule", (8, at - ROW / 2), (wide, at - ROW / 2));
+        let (row_y, wide) = (y(row), self.width());
+        self.line("rule", (8, row_y - ROW / 2), (wide, row_y - ROW / 2));
         let text = match text.char_indices().nth(48) {
             None => escape(text),
             Some((end, _)) => format!("{}…", escape(&text[..end])),
@@ -279,7 +279,7 @@ impl<'a> Picture<'a> {
         let _ = write!(
             self.texts,
             "<text class=\"step\" x=\"10\" y=\"{}\">{text}</text>",
-            at + 4
+            row_y + 4
         );
     }
 
@@ -299,7 +299,7 @@ impl<'a> Picture<'a> {
     }
 
     fn finish(self, title: &str) -> String {
-        let wide = self.wide();
+        let wide = self.width();
         let tall = y(self.events.len()) + 24;
         let mut out = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {wide} {tall}\" width=\"{wide}\" height=\"{tall}\">\
@@ -350,7 +350,11 @@ mod tests {
         let at = Time::ZERO;
         let a = NodeId(1);
         let b = NodeId(2);
-        let of = |node, what| TraceEvent { at, node, what };
+        let event_at = |node, kind| TraceEvent {
+            at,
+            node,
+            what: kind,
+        };
         let sent = |id, kind: &'static str| What::Sent {
             id,
             to: b,
@@ -359,11 +363,11 @@ mod tests {
             early: Some(crate::Early::Campaign),
         };
         let events = [
-            of(NodeId(0), What::Note("deliver a->b".into())),
-            of(a, sent(1, "One")),
-            of(a, sent(2, "Two")),
-            of(a, sent(3, "Three")),
-            of(
+            event_at(NodeId(0), What::Note("deliver a->b".into())),
+            event_at(a, sent(1, "One")),
+            event_at(a, sent(2, "Two")),
+            event_at(a, sent(3, "Three")),
+            event_at(
                 b,
                 What::Received {
                     id: 1,
@@ -371,7 +375,7 @@ mod tests {
                     text: "One".into(),
                 },
             ),
-            of(
+            event_at(
                 a,
                 What::Lost {
                     id: 2,
@@ -380,7 +384,7 @@ mod tests {
                     kind: "Two",
                 },
             ),
-            of(
+            event_at(
                 b,
                 What::Wrote {
                     lsn: Lsn(1),
@@ -388,8 +392,8 @@ mod tests {
                     forced: true,
                 },
             ),
-            of(b, What::Synced { upto: Lsn(1) }),
-            of(b, What::Crashed { kept: 0, lost: 1 }),
+            event_at(b, What::Synced { upto: Lsn(1) }),
+            event_at(b, What::Crashed { kept: 0, lost: 1 }),
         ];
         let svg = draw("A & B", 2, &events);
         let count = |part: &str| svg.matches(part).count();

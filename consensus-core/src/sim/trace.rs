@@ -112,8 +112,8 @@ impl fmt::Display for What {
                 write!(f, "-> {}  {kind} is under way once more", name(*to))
             }
             Self::Wrote { lsn, text, forced } => {
-                let how = if *forced { "forced" } else { "lazy" };
-                write!(f, "++ record {lsn} {how}  {text}")
+                let mode = if *forced { "forced" } else { "lazy" };
+                write!(f, "++ record {lsn} {mode}  {text}")
             }
             Self::Synced { upto } => write!(f, "== on disk up to record {upto}"),
             Self::Told(text) => write!(f, ">> {text}"),

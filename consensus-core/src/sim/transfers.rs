@@ -23,19 +23,19 @@ const WITNESSES: u64 = 1 << 32;
 
 /// A transfer's outcome as reported to its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
+enum ReportedOutcome {
     /// No response yet, or an unknown outcome.
     Open,
     Committed,
     /// Aborted or rejected, so it must not be applied anywhere.
-    Nowhere,
+    NotApplied,
 }
 
 #[derive(Clone, Debug)]
 struct Transfer {
     age: u64,
     updates: Vec<Update>,
-    fate: Fate,
+    outcome: ReportedOutcome,
 }
 
 /// The last audit of a node.
@@ -60,42 +60,42 @@ pub struct Transfers {
     /// Each client's transfer in flight, or `None` for an audit.
     pending: SortedMap<u32, Option<usize>>,
     /// The transfer that each client retries next.
-    again: SortedMap<u32, usize>,
+    retries: SortedMap<u32, usize>,
     audits: SortedMap<NodeId, Audit>,
 }
 
 impl Transfers {
     /// Creates a bank on `nodes`, with a random number of accounts and a random operation mix.
     #[must_use]
-    pub fn draw(nodes: &[NodeId], chance: &mut Chance) -> Self {
+    pub fn draw(nodes: &[NodeId], rng: &mut Chance) -> Self {
         Self {
             nodes: nodes.to_vec(),
-            accounts: chance.within(1..=6),
-            over_all: chance.within(0..=100),
-            reads: chance.within(0..=30),
+            accounts: rng.within(1..=6),
+            over_all: rng.within(0..=100),
+            reads: rng.within(0..=30),
             transfers: Vec::new(),
             pending: SortedMap::new(),
-            again: SortedMap::new(),
+            retries: SortedMap::new(),
             audits: SortedMap::new(),
         }
     }
 
-    fn fresh(&mut self, chance: &mut Chance) -> usize {
+    fn fresh(&mut self, rng: &mut Chance) -> usize {
         let mut nodes = self.nodes.clone();
-        if chance.below(100) >= self.over_all {
-            let keep = chance.within(1..=nodes.len() as u64) as usize;
+        if rng.below(100) >= self.over_all {
+            let keep = rng.within(1..=nodes.len() as u64) as usize;
             while nodes.len() > keep {
-                nodes.swap_remove(chance.below(nodes.len() as u64) as usize);
+                nodes.swap_remove(rng.below(nodes.len() as u64) as usize);
             }
         }
         let number = self.transfers.len() as u64;
         let mut updates = Vec::new();
         let mut writers: Vec<NodeId> = Vec::new();
         for node in nodes {
-            let account = chance.below(self.accounts);
-            let (mut delta, writes) = (0, chance.below(100) >= self.reads);
+            let account = rng.below(self.accounts);
+            let (mut delta, writes) = (0, rng.below(100) >= self.reads);
             if writes {
-                delta = chance.within(0..=4) as i64 - 2;
+                delta = rng.within(0..=4) as i64 - 2;
                 writers.push(node);
             }
             updates.push(Update {
@@ -132,44 +132,44 @@ impl Transfers {
         self.transfers.push(Transfer {
             age: number + 1,
             updates,
-            fate: Fate::Nowhere,
+            outcome: ReportedOutcome::NotApplied,
         });
         number as usize
     }
 
     fn check_one(&self, number: usize, transfer: &Transfer) -> Result<(), Violation> {
         let account = WITNESSES + number as u64;
-        let mut at = (Vec::new(), Vec::new());
+        let mut nodes_by_effect = (Vec::new(), Vec::new());
         for update in transfer.updates.iter().filter(|u| u.account == account) {
             let audit = self.audits.get(&update.node);
             match audit.and_then(|audit| audit.changed.get(&account)) {
-                Some(held) if *held == update.delta => at.0.push(update.node),
-                None => at.1.push(update.node),
-                Some(held) => {
+                Some(change) if *change == update.delta => nodes_by_effect.0.push(update.node),
+                None => nodes_by_effect.1.push(update.node),
+                Some(change) => {
                     let detail = format!(
-                        "transfer {number} was to change {} at node {} and changed {held}",
+                        "transfer {number} was to change {} at node {} and changed {change}",
                         update.delta, update.node
                     );
                     return Err(broken("exactly_once", detail));
                 }
             }
         }
-        let (done, not) = at;
-        if !done.is_empty() && !not.is_empty() {
-            let detail = format!("transfer {number} is at nodes {done:?} and not at {not:?}");
+        let (done, unapplied) = nodes_by_effect;
+        if !done.is_empty() && !unapplied.is_empty() {
+            let detail = format!("transfer {number} is at nodes {done:?} and not at {unapplied:?}");
             return Err(broken("atomicity", detail));
         }
-        let told = match transfer.fate {
-            Fate::Committed => not.is_empty(),
-            Fate::Nowhere => done.is_empty(),
-            Fate::Open => true,
+        let matches_outcome = match transfer.outcome {
+            ReportedOutcome::Committed => unapplied.is_empty(),
+            ReportedOutcome::NotApplied => done.is_empty(),
+            ReportedOutcome::Open => true,
         };
-        if told {
+        if matches_outcome {
             return Ok(());
         }
         let detail = format!(
-            "transfer {number}: its client was told {:?}, and it is at nodes {done:?}, not at {not:?}",
-            transfer.fate
+            "transfer {number}: its client was told {:?}, and it is at nodes {done:?}, not at {unapplied:?}",
+            transfer.outcome
         );
         Err(broken("told_is_done", detail))
     }
@@ -188,20 +188,26 @@ impl Transfers {
                 *expected.entry((update.node, update.account)).or_default() += update.delta;
             }
         }
-        expected.retain(|_, held| *held != 0);
-        let found: BTreeMap<(NodeId, u64), i64> = self
+        expected.retain(|_, change| *change != 0);
+        let actual: BTreeMap<(NodeId, u64), i64> = self
             .audits
             .iter()
-            .flat_map(|(node, audit)| audit.changed.iter().map(|(a, held)| ((*node, *a), *held)))
+            .flat_map(|(node, audit)| {
+                audit
+                    .changed
+                    .iter()
+                    .map(|(a, change)| ((*node, *a), *change))
+            })
             .collect();
-        if expected == found {
+        if expected == actual {
             return Ok(());
         }
-        let differs = |(place, held): &(&(NodeId, u64), &i64)| expected.get(place) != Some(held);
-        let extra = found.iter().find(differs);
+        let differs =
+            |(account, change): &(&(NodeId, u64), &i64)| expected.get(account) != Some(change);
+        let extra = actual.iter().find(differs);
         let missing = expected
             .iter()
-            .find(|(place, held)| found.get(place) != Some(held));
+            .find(|(account, change)| actual.get(account) != Some(change));
         let detail = format!("accounts hold {extra:?}, and should hold {missing:?}");
         Err(broken("accounts", detail))
     }
@@ -217,14 +223,14 @@ fn is_transient(reason: &[u8]) -> bool {
 }
 
 impl Workload for Transfers {
-    fn next(&mut self, client: u32, _now: Time, chance: &mut Chance) -> Bytes {
-        let number = match self.again.remove(&client) {
+    fn next(&mut self, client: u32, _now: Time, rng: &mut Chance) -> Bytes {
+        let number = match self.retries.remove(&client) {
             Some(number) => number,
-            None => self.fresh(chance),
+            None => self.fresh(rng),
         };
         self.pending.insert(client, Some(number));
         let transfer = &mut self.transfers[number];
-        transfer.fate = Fate::Open;
+        transfer.outcome = ReportedOutcome::Open;
         encode(&Operation::Transfer {
             age: transfer.age,
             updates: transfer.updates.clone(),
@@ -232,14 +238,14 @@ impl Workload for Transfers {
         })
     }
 
-    fn answered(&mut self, client: u32, _now: Time, answer: &Answer) {
+    fn answered(&mut self, client: u32, _now: Time, response: &Answer) {
         let Some(Some(number)) = self.pending.remove(&client) else {
             if let Some(Outcome::Holdings {
                 node,
                 changed,
                 prepared,
                 locks,
-            }) = outcome(answer)
+            }) = outcome(response)
             {
                 let changed = changed.iter().map(|u| (u.account, u.delta)).collect();
                 let prepared = prepared.len();
@@ -253,17 +259,17 @@ impl Workload for Transfers {
             return;
         };
         let transfer = &mut self.transfers[number];
-        match (answer, outcome(answer)) {
-            (_, Some(Outcome::Committed { .. })) => transfer.fate = Fate::Committed,
+        match (response, outcome(response)) {
+            (_, Some(Outcome::Committed { .. })) => transfer.outcome = ReportedOutcome::Committed,
             (_, Some(Outcome::Aborted { reason, .. })) => {
-                transfer.fate = Fate::Nowhere;
+                transfer.outcome = ReportedOutcome::NotApplied;
                 if is_transient(&reason) {
-                    self.again.insert(client, number);
+                    self.retries.insert(client, number);
                 }
             }
             (Answer::Refused(_), _) => {
-                transfer.fate = Fate::Nowhere;
-                self.again.insert(client, number);
+                transfer.outcome = ReportedOutcome::NotApplied;
+                self.retries.insert(client, number);
             }
             _ => {}
         }
@@ -281,8 +287,8 @@ impl Workload for Transfers {
 
     /// An avoidable abort does not count as progress, and a node with in-doubt transactions is not
     /// idle yet.
-    fn is_done(&self, answer: &Answer) -> bool {
-        match outcome(answer) {
+    fn is_done(&self, response: &Answer) -> bool {
+        match outcome(response) {
             Some(Outcome::Aborted { reason, .. }) => !is_transient(&reason),
             Some(Outcome::Holdings {
                 prepared, locks, ..
@@ -311,11 +317,11 @@ impl Workload for Transfers {
             self.check_one(number, transfer)?;
         }
         self.check_sums()?;
-        let held = self
+        let changes = self
             .audits
             .values()
             .flat_map(|audit| audit.changed.values());
-        conserved(0, held.map(|held| i128::from(*held)), [])
+        conserved(0, changes.map(|change| i128::from(*change)), [])
             .map_err(|error| broken("conserved_totals", error.to_string()))?;
         let count = self.transfers.len() as u64;
         Ok(vec![
@@ -328,8 +334,8 @@ impl Workload for Transfers {
     }
 }
 
-fn outcome(answer: &Answer) -> Option<Outcome> {
-    match answer {
+fn outcome(response: &Answer) -> Option<Outcome> {
+    match response {
         Answer::Done(body) => Outcome::decode(body.clone()).ok(),
         Answer::Refused(_) | Answer::Unknown => None,
     }
@@ -342,18 +348,18 @@ mod tests {
 
     /// Checks one client's transfers over two nodes, given the reported outcomes and the transfers
     /// that each node applied.
-    fn judged(told: &[bool], hold: &[(u16, &[usize])]) -> Result<(), &'static str> {
+    fn verdict(outcomes: &[bool], hold: &[(u16, &[usize])]) -> Result<(), &'static str> {
         let nodes = [NodeId(1), NodeId(2)];
-        let mut chance = Chance::new(1, 1);
-        let mut transfers = Transfers::draw(&nodes, &mut chance);
+        let mut rng = Chance::new(1, 1);
+        let mut transfers = Transfers::draw(&nodes, &mut rng);
         (transfers.over_all, transfers.reads) = (100, 0);
         let transaction = Transaction {
             coordinator: NodeId(1),
             boot: Boot(1),
             sequence: 1,
         };
-        for committed in told {
-            transfers.next(0, Time::ZERO, &mut chance);
+        for committed in outcomes {
+            transfers.next(0, Time::ZERO, &mut rng);
             let reason = Bytes::from_static(refusal::FUNDS);
             let outcome = match committed {
                 true => Outcome::Committed { transaction },
@@ -371,8 +377,8 @@ mod tests {
             for update in done.flat_map(|t| &t.updates).filter(|u| u.node == node) {
                 *changed.entry(update.account).or_default() += update.delta;
             }
-            let held = changed.into_iter().filter(|(_, delta)| *delta != 0);
-            let changed = held.map(|(account, delta)| Update {
+            let changes = changed.into_iter().filter(|(_, delta)| *delta != 0);
+            let changed = changes.map(|(account, delta)| Update {
                 node,
                 account,
                 delta,
@@ -391,13 +397,13 @@ mod tests {
 
     #[test]
     fn all_or_nothing_is_accepted() {
-        assert_eq!(judged(&[true, false], &[(1, &[0]), (2, &[0])]), Ok(()));
+        assert_eq!(verdict(&[true, false], &[(1, &[0]), (2, &[0])]), Ok(()));
     }
 
     #[test]
     fn half_a_transfer_is_found() {
         assert_eq!(
-            judged(&[true, false], &[(1, &[0]), (2, &[])]),
+            verdict(&[true, false], &[(1, &[0]), (2, &[])]),
             Err("atomicity")
         );
     }
@@ -405,7 +411,7 @@ mod tests {
     #[test]
     fn a_transfer_done_twice_is_found() {
         assert_eq!(
-            judged(&[true], &[(1, &[0, 0]), (2, &[0])]),
+            verdict(&[true], &[(1, &[0, 0]), (2, &[0])]),
             Err("exactly_once")
         );
     }
@@ -413,9 +419,9 @@ mod tests {
     #[test]
     fn a_client_that_was_told_otherwise_is_found() {
         assert_eq!(
-            judged(&[false], &[(1, &[0]), (2, &[0])]),
+            verdict(&[false], &[(1, &[0]), (2, &[0])]),
             Err("told_is_done")
         );
-        assert_eq!(judged(&[true], &[(1, &[]), (2, &[])]), Err("told_is_done"));
+        assert_eq!(verdict(&[true], &[(1, &[]), (2, &[])]), Err("told_is_done"));
     }
 }

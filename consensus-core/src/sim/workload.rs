@@ -16,10 +16,10 @@ use bytes::Bytes;
 /// end. Each client has at most one operation in flight.
 pub trait Workload {
     /// The next operation of `client`.
-    fn next(&mut self, client: u32, now: Time, chance: &mut Chance) -> Bytes;
+    fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes;
 
     /// Records a response to `client`. An operation that timed out gets [`Answer::Unknown`].
-    fn answered(&mut self, client: u32, now: Time, answer: &Answer);
+    fn answered(&mut self, client: u32, now: Time, response: &Answer);
 
     /// Operations that every core node must execute at the end, after all faults are healed. They
     /// read all data, to reveal any loss.
@@ -29,8 +29,8 @@ pub trait Workload {
     fn ask(&mut self, client: u32, now: Time, body: Bytes);
 
     /// Whether this response counts as success once the core is healed. If not, the client retries.
-    fn is_done(&self, answer: &Answer) -> bool {
-        let _ = answer;
+    fn is_done(&self, response: &Answer) -> bool {
+        let _ = response;
         true
     }
 
@@ -86,12 +86,12 @@ pub struct KeyValue {
 impl KeyValue {
     /// Creates a workload with a random number of keys and a random operation mix.
     #[must_use]
-    pub fn draw(chance: &mut Chance) -> Self {
-        let writes = chance.within(20..=60);
+    pub fn draw(rng: &mut Chance) -> Self {
+        let writes = rng.within(20..=60);
         Self {
-            keys: chance.within(1..=4),
+            keys: rng.within(1..=4),
             writes,
-            swaps: chance.within(0..=90 - writes),
+            swaps: rng.within(0..=90 - writes),
             written: 0,
             versions: BTreeMap::new(),
             pending: SortedMap::new(),
@@ -124,15 +124,15 @@ impl KeyValue {
 }
 
 impl Workload for KeyValue {
-    fn next(&mut self, client: u32, now: Time, chance: &mut Chance) -> Bytes {
-        let number = chance.below(self.keys);
+    fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
+        let number = rng.below(self.keys);
         let key = Self::key(number);
-        let roll = chance.below(100);
+        let percentile = rng.below(100);
         self.written += 1;
         let value: Bytes = format!("{client}.{}", self.written).into();
-        let operation = if roll < self.writes {
+        let operation = if percentile < self.writes {
             kv::Operation::Put { key, value }
-        } else if roll < self.writes + self.swaps {
+        } else if percentile < self.writes + self.swaps {
             let expected = self
                 .versions
                 .get(&(client, number))
@@ -149,16 +149,16 @@ impl Workload for KeyValue {
         self.begin(client, now, operation)
     }
 
-    fn answered(&mut self, client: u32, now: Time, answer: &Answer) {
-        let Some(place) = self.pending.remove(&client) else {
+    fn answered(&mut self, client: u32, now: Time, response: &Answer) {
+        let Some(entry_index) = self.pending.remove(&client) else {
             return;
         };
-        match answer {
+        match response {
             // The command may have been executed before the session expired.
             Answer::Unknown | Answer::Refused(Refusal::SessionExpired) => {}
-            Answer::Refused(_) => self.history[place] = None,
+            Answer::Refused(_) => self.history[entry_index] = None,
             Answer::Done(body) => {
-                let Some(entry) = &mut self.history[place] else {
+                let Some(entry) = &mut self.history[entry_index] else {
                     return;
                 };
                 let outcome = kv::Outcome::decode(body.clone());
@@ -233,37 +233,37 @@ mod tests {
     use super::*;
 
     /// The verdict if a client's first operation gets this response.
-    fn judged(answer: &Answer) -> Result<(), Violation> {
-        let mut chance = Chance::new(1, 1);
-        let mut workload = KeyValue::draw(&mut chance);
-        workload.next(0, Time::ZERO, &mut chance);
-        workload.answered(0, Time::from_nanos(1), answer);
+    fn verdict(response: &Answer) -> Result<(), Violation> {
+        let mut rng = Chance::new(1, 1);
+        let mut workload = KeyValue::draw(&mut rng);
+        workload.next(0, Time::ZERO, &mut rng);
+        workload.answered(0, Time::from_nanos(1), response);
         workload.judge().map(|_| ())
     }
 
     /// If it were treated as unknown, such a response would never fail the check.
     #[test]
     fn malformed_response_is_a_violation() {
-        let violation = judged(&Answer::Done(Bytes::from_static(b"\xff"))).expect_err("noise");
+        let violation = verdict(&Answer::Done(Bytes::from_static(b"\xff"))).expect_err("noise");
         assert!(violation.detail.contains("client 0 asks"), "{violation}");
-        assert_eq!(judged(&Answer::Unknown), Ok(()));
+        assert_eq!(verdict(&Answer::Unknown), Ok(()));
     }
 
     /// The first write was lost, even though no client has read it.
     #[test]
     fn two_writes_with_one_version_are_a_violation() {
-        let mut chance = Chance::new(1, 1);
+        let mut rng = Chance::new(1, 1);
         let mut workload = KeyValue {
             keys: 1,
             writes: 100,
-            ..KeyValue::draw(&mut chance)
+            ..KeyValue::draw(&mut rng)
         };
         for position in 1..=2 {
-            let at = Time::from_nanos(10 * position);
-            workload.next(0, at, &mut chance);
+            let time = Time::from_nanos(10 * position);
+            workload.next(0, time, &mut rng);
             let version = Version(1);
             let written = kv::encode(&kv::Outcome::Written { position, version });
-            workload.answered(0, at, &Answer::Done(written));
+            workload.answered(0, time, &Answer::Done(written));
         }
         let violation = workload.judge().expect_err("one version, two writes");
         assert!(violation.detail.contains("two writes"), "{violation}");

@@ -67,16 +67,16 @@ impl Appender {
         end: u64,
     ) -> io::Result<()> {
         debug_assert_eq!(offset % BLOCK, self.tail.len() as u64);
-        let mut at = offset - self.tail.len() as u64;
-        let bytes = usize::try_from(end - at).unwrap_or(usize::MAX);
-        let buffer = self.buffer.of(bytes.min(WRITE_BYTES_MAX));
+        let mut aligned_offset = offset - self.tail.len() as u64;
+        let bytes = usize::try_from(end - aligned_offset).unwrap_or(usize::MAX);
+        let buffer = self.buffer.aligned(bytes.min(WRITE_BYTES_MAX));
         let mut filled = self.tail.len();
         buffer[..filled].copy_from_slice(&self.tail);
         for mut piece in pieces {
             while !piece.is_empty() {
                 if filled == buffer.len() {
-                    write_all(file, buffer, at)?;
-                    (at, filled) = (at + filled as u64, 0);
+                    write_all(file, buffer, aligned_offset)?;
+                    (aligned_offset, filled) = (aligned_offset + filled as u64, 0);
                 }
                 let part;
                 (part, piece) = piece.split_at(piece.len().min(buffer.len() - filled));
@@ -85,11 +85,11 @@ impl Appender {
             }
         }
         let tail = last_block(&buffer[..filled]).to_vec();
-        while at < end {
-            let bytes = (end - at).min(buffer.len() as u64) as usize;
+        while aligned_offset < end {
+            let bytes = (end - aligned_offset).min(buffer.len() as u64) as usize;
             buffer[filled..bytes].fill(0);
-            write_all(file, &buffer[..bytes], at)?;
-            (at, filled) = (at + bytes as u64, 0);
+            write_all(file, &buffer[..bytes], aligned_offset)?;
+            (aligned_offset, filled) = (aligned_offset + bytes as u64, 0);
         }
         self.tail = tail;
         Ok(())
@@ -106,7 +106,7 @@ fn last_block(bytes: &[u8]) -> &[u8] {
 struct Blocks(Vec<u8>);
 
 impl Blocks {
-    fn of(&mut self, bytes: usize) -> &mut [u8] {
+    fn aligned(&mut self, bytes: usize) -> &mut [u8] {
         if self.0.len() < bytes + BLOCK_BYTES {
             self.0 = std::vec![0; bytes.next_power_of_two() + BLOCK_BYTES];
         }

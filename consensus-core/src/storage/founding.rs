@@ -99,7 +99,7 @@ impl Founding {
             }
         };
         let text = str::from_utf8(&bytes).unwrap_or_default();
-        let damaged = |what: &str| {
+        let damaged = |problem: &str| {
             let remedy = match is_same_on_all_members(files, dir) {
                 // A node that was readmitted with a new disk is not an initial member in its own
                 // file.
@@ -109,12 +109,12 @@ impl Founding {
                 }
                 false => "",
             };
-            let (file, what) = (file.clone(), [what, remedy].concat());
+            let (file, problem) = (file.clone(), [problem, remedy].concat());
             let (offset, lost) = (0, None);
             Damage {
                 file,
                 offset,
-                what,
+                what: problem,
                 lost,
             }
         };
@@ -126,10 +126,10 @@ impl Founding {
             return Err(damaged("its checksum is wrong").into());
         }
         match Self::parse(body) {
-            Ok(founding) => Ok(Some(founding)),
-            Err(Some(found)) => Err(OpenError::Version {
+            Ok(bootstrap) => Ok(Some(bootstrap)),
+            Err(Some(version)) => Err(OpenError::Version {
                 file,
-                found,
+                found: version,
                 known: FORMAT,
             }),
             Err(None) => Err(damaged("it cannot be parsed").into()),
@@ -139,12 +139,12 @@ impl Founding {
     /// Fails with `Some(version)` for an unknown format version, and with `None` for malformed
     /// text.
     fn parse(text: &str) -> Result<Self, Option<u16>> {
-        let mut found = Self::default();
+        let mut parsed = Self::default();
         let node = |word: &str| word.parse().map(NodeId).map_err(|_| None);
         for (number, line) in text.lines().enumerate() {
             // Take the rest of the line, because a protocol name may contain spaces.
             if let Some(name) = line.strip_prefix("protocol ").filter(|_| number > 0) {
-                found.protocol = Some(name.to_owned());
+                parsed.protocol = Some(name.to_owned());
                 continue;
             }
             let words: std::vec::Vec<_> = line.split(' ').collect();
@@ -153,20 +153,20 @@ impl Founding {
                     Ok(FORMAT) => {}
                     version => return Err(version.ok()),
                 },
-                ["founders", "log"] => found.founders = Founders::InLog,
+                ["founders", "log"] => parsed.founders = Founders::InLog,
                 ["founders", ref nodes @ ..] => {
                     let nodes = nodes.iter().map(|word| node(word));
-                    found.founders = Founders::Nodes(nodes.collect::<Result<_, _>>()?);
+                    parsed.founders = Founders::Nodes(nodes.collect::<Result<_, _>>()?);
                 }
-                ["removed", last] => found.removed = last.parse().map(Lsn).map_err(|_| None)?,
-                ["disk", of, disk] => {
+                ["removed", last] => parsed.removed = last.parse().map(Lsn).map_err(|_| None)?,
+                ["disk", owner, disk] => {
                     let disk = u128::from_str_radix(disk, 16).map_err(|_| None)?;
-                    found.disks.insert(node(of)?, DiskId(disk));
+                    parsed.disks.insert(node(owner)?, DiskId(disk));
                 }
                 _ => return Err(None),
             }
         }
-        Ok(found)
+        Ok(parsed)
     }
 
     /// Serializes the file.
@@ -212,8 +212,8 @@ impl Founding {
 /// is not, because it may record a removed replica, which must not vote again.
 fn is_same_on_all_members(files: &dyn FileSystem, dir: &Path) -> bool {
     let names = Files(files).list(dir).unwrap_or_default();
-    let has = |wanted: &str| names.iter().any(|name| name == wanted);
-    has("identity") && !has("groups")
+    let has_file = |file_name: &str| names.iter().any(|name| name == file_name);
+    has_file("identity") && !has_file("groups")
 }
 
 #[cfg(test)]
@@ -231,11 +231,11 @@ mod tests {
 
     #[test]
     fn file_round_trips() {
-        for founders in [founding().founders, Founders::Unknown, Founders::InLog] {
+        for initial_members in [founding().founders, Founders::Unknown, Founders::InLog] {
             for protocol in [Some("paxos".to_owned()), Some("My Log".to_owned()), None] {
                 let written = Founding {
                     protocol,
-                    founders: founders.clone(),
+                    founders: initial_members.clone(),
                     ..founding()
                 };
                 let text = written.text();

@@ -26,7 +26,7 @@ extern "C" fn grow<T>(items: &mut Vec<T>) {
 /// Drains `items` in order into `f`. The vectors are usually empty, and even an empty `drain` has a
 /// cost.
 #[inline]
-pub(crate) fn each<T>(items: &mut Vec<T>, mut f: impl FnMut(T)) {
+pub(crate) fn drain_each<T>(items: &mut Vec<T>, mut f: impl FnMut(T)) {
     if items.len() <= 1 {
         if let Some(item) = items.pop() {
             f(item);

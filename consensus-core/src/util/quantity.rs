@@ -131,7 +131,9 @@ impl Kind {
     fn split<'a>(&self, text: &'a str) -> Result<(&'a str, &'a str), QuantityError> {
         let text = text.trim();
         let end = text
-            .find(|letter: char| !letter.is_ascii_digit() && !matches!(letter, '.' | '_' | ','))
+            .find(|character: char| {
+                !character.is_ascii_digit() && !matches!(character, '.' | '_' | ',')
+            })
             .unwrap_or(text.len());
         let (number, unit) = text.split_at(end);
         if number.contains(',') {
@@ -152,20 +154,20 @@ impl Kind {
         let exact = units().find(|(name, _)| *name == unit);
         let any_case = || units().find(|(name, _)| name.eq_ignore_ascii_case(unit));
         let Some((_, factor)) = exact.or_else(any_case) else {
-            let known: Vec<_> = units().map(|(name, _)| *name).collect();
-            let known = known.join(" ");
+            let unit_names: Vec<_> = units().map(|(name, _)| *name).collect();
+            let unit_names = unit_names.join(" ");
             return Err(self.invalid(&format!(
                 "`{unit}` is not one of the units {}",
-                known.trim()
+                unit_names.trim()
             )));
         };
         let digits = number.replace('_', "");
-        let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
-        let places = u32::try_from(fraction.len()).unwrap_or(u32::MAX);
-        let value = format!("{whole}{fraction}").parse::<u128>().ok();
+        let (integer, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
+        let decimals = u32::try_from(fraction.len()).unwrap_or(u32::MAX);
+        let value = format!("{integer}{fraction}").parse::<u128>().ok();
         let value = value
             .and_then(|value| value.checked_mul(u128::from(*factor)))
-            .zip(10_u128.checked_pow(places));
+            .zip(10_u128.checked_pow(decimals));
         match value {
             Some((value, scale)) if self.truncates || value % scale == 0 => {
                 u64::try_from(value / scale)

@@ -101,8 +101,8 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let at = self.find(key).ok()?;
-        Some(&self.entries[at].1)
+        let position = self.find(key).ok()?;
+        Some(&self.entries[position].1)
     }
 
     /// A mutable reference to the value for `key`.
@@ -110,8 +110,8 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let at = self.find(key).ok()?;
-        Some(&mut self.entries[at].1)
+        let position = self.find(key).ok()?;
+        Some(&mut self.entries[position].1)
     }
 
     /// Whether the map contains `key`.
@@ -125,9 +125,9 @@ impl<K: Ord, V> SortedMap<K, V> {
     /// Sets the value for `key` and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
-            Ok(at) => Some(mem::replace(&mut self.entries[at].1, value)),
-            Err(at) => {
-                self.entries.insert(at, (key, value));
+            Ok(position) => Some(mem::replace(&mut self.entries[position].1, value)),
+            Err(position) => {
+                self.entries.insert(position, (key, value));
                 None
             }
         }
@@ -138,17 +138,17 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let at = self.find(key).ok()?;
-        Some(self.entries.remove(at).1)
+        let position = self.find(key).ok()?;
+        Some(self.entries.remove(position).1)
     }
 
     /// The entry for `key`, which may be vacant or occupied.
     pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
-        let at = self.find(&key);
+        let position = self.find(&key);
         Entry {
             entries: &mut self.entries,
             key,
-            at,
+            position,
         }
     }
 }
@@ -272,20 +272,20 @@ impl<'a, K, V> Iterator for IterMut<'a, K, V> {
 pub struct Entry<'a, K, V> {
     entries: &'a mut Vec<(K, V)>,
     key: K,
-    at: Result<usize, usize>,
+    position: Result<usize, usize>,
 }
 
 impl<'a, K, V> Entry<'a, K, V> {
     /// Returns the value, first inserting the result of `make` if the entry is vacant.
     pub fn or_insert_with(self, make: impl FnOnce() -> V) -> &'a mut V {
-        let at = match self.at {
-            Ok(at) => at,
-            Err(at) => {
-                self.entries.insert(at, (self.key, make()));
-                at
+        let position = match self.position {
+            Ok(position) => position,
+            Err(position) => {
+                self.entries.insert(position, (self.key, make()));
+                position
             }
         };
-        &mut self.entries[at].1
+        &mut self.entries[position].1
     }
 
     /// Returns the value, first inserting `value` if the entry is vacant.

@@ -63,9 +63,9 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
         [0, 1..=127, _, ..] => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes)?,
     };
-    if let Some(at) = text.find('\0') {
+    if let Some(offset) = text.find('\0') {
         return Err(TextError::Binary {
-            line: line(text.as_bytes(), at),
+            line: line(text.as_bytes(), offset),
         });
     }
     let mut clean = String::with_capacity(text.len());
@@ -82,10 +82,10 @@ fn utf8(bytes: &[u8]) -> Result<String, TextError> {
     match core::str::from_utf8(bytes) {
         Ok(text) => Ok(text.into()),
         Err(error) => {
-            let at = error.valid_up_to();
+            let offset = error.valid_up_to();
             Err(TextError::Encoding {
-                line: line(bytes, at),
-                byte: bytes.get(at).copied().unwrap_or_default(),
+                line: line(bytes, offset),
+                byte: bytes.get(offset).copied().unwrap_or_default(),
             })
         }
     }
@@ -94,11 +94,11 @@ fn utf8(bytes: &[u8]) -> Result<String, TextError> {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
-    for letter in char::decode_utf16(pairs.iter().copied().map(unit)) {
+    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
         let damaged = |_| TextError::Utf16 {
             line: line(text.as_bytes(), text.len()),
         };
-        text.push(letter.map_err(damaged)?);
+        text.push(character.map_err(damaged)?);
     }
     match rest {
         [] => Ok(text),
@@ -108,9 +108,9 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     }
 }
 
-/// The line number, starting at 1, of the byte at offset `at`.
-fn line(bytes: &[u8], at: usize) -> usize {
-    let before = bytes.iter().take(at);
+/// The line number, starting at 1, of the byte at `offset`.
+fn line(bytes: &[u8], offset: usize) -> usize {
+    let before = bytes.iter().take(offset);
     1 + before.filter(|byte| **byte == b'\n').count()
 }
 
@@ -119,38 +119,38 @@ fn line(bytes: &[u8], at: usize) -> usize {
 #[must_use]
 pub fn typed(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
-    let mut inside = None;
+    let mut open_quote = None;
     let mut letters = text.chars().peekable();
-    while let Some(letter) = letters.next() {
-        let quote = match letter {
+    while let Some(character) = letters.next() {
+        let quote = match character {
             '"' | '“' | '”' | '„' | '‟' | '«' | '»' => Some('"'),
             '\'' | '‘' | '’' | '‚' | '‛' => Some('\''),
             _ => None,
         };
-        match (inside, quote) {
-            _ if letter == '\n' => {
-                inside = None;
+        match (open_quote, quote) {
+            _ if character == '\n' => {
+                open_quote = None;
                 plain.push('\n');
             }
             // A string opened by an ASCII quote is closed only by the same character.
             (Some((open, true)), _) => {
-                plain.push(letter);
-                if letter == '\\' && open == '"' {
+                plain.push(character);
+                if character == '\\' && open == '"' {
                     plain.extend(letters.next_if(|next| *next != '\n'));
-                } else if letter == open {
-                    inside = None;
+                } else if character == open {
+                    open_quote = None;
                 }
             }
             (Some((open, false)), Some(quote)) if quote == open => {
-                inside = None;
+                open_quote = None;
                 plain.push(quote);
             }
-            (Some(_), _) => plain.push(letter),
+            (Some(_), _) => plain.push(character),
             (None, Some(quote)) => {
-                inside = Some((quote, letter == quote));
+                open_quote = Some((quote, character == quote));
                 plain.push(quote);
             }
-            (None, None) => match letter {
+            (None, None) => match character {
                 '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => plain.push(' '),
                 '\u{200b}' | '\u{2060}' | '\u{feff}' => {}
                 other => plain.push(other),
@@ -164,8 +164,8 @@ pub fn typed(text: &str) -> String {
 /// contain them, but no valid address or number does.
 #[must_use]
 pub fn visible(text: &str) -> String {
-    let is_visible = |letter: &char| {
-        !matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
+    let is_visible = |character: &char| {
+        !matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
             | '\u{2060}'..='\u{2069}' | '\u{feff}')
     };
     text.chars().filter(is_visible).collect()
@@ -203,13 +203,13 @@ mod tests {
 
     #[test]
     fn invalid_text_is_reported_with_its_line() {
-        for (bytes, says) in [
+        for (bytes, expected) in [
             (&b"a\nb\xe4c"[..], "line 2: byte 0xe4 is not UTF-8"),
             (b"\xff\xfea\0\n\0b", "line 2: damaged UTF-16"),
             (b"ab\0c", "line 1: a zero byte"),
         ] {
-            let why = read(bytes).expect_err(says).to_string();
-            assert!(why.starts_with(says), "{why}");
+            let message = read(bytes).expect_err(expected).to_string();
+            assert!(message.starts_with(expected), "{message}");
         }
         assert_eq!(read(b""), Ok(String::new()));
     }

@@ -3,7 +3,7 @@
 
 use crate::{
     exhaustive::every_crash,
-    faults::with,
+    faults::set_faults,
     faulty_disk::FaultyDisk,
     mistaken::{damage, segments, small},
     simulated::{
@@ -131,7 +131,7 @@ fn lose_power(killed: &FaultyDisk, options: Options, bytes: &dyn Fn(u64) -> Vec<
 fn s10_writes_of_any_length_are_continued() {
     for short in [1, 2, 3, 7, 39, 40, 41, 100, 511, 512, 513] {
         let disk = formatted();
-        with(&disk, |faults| faults.short = Some(short));
+        set_faults(&disk, |faults| faults.short = Some(short));
         let (mut opened, reports) = open(&disk);
         fill(&mut opened, &reports, 1..=3);
         let crashed = disk.state().crash(0);
@@ -208,7 +208,7 @@ fn large_records_among_small_ones_are_one_group() {
         eventually("written", || disk.state().pending() > 0);
         let records: Vec<_> = (1..=sizes.len()).map(bytes).collect();
         put_all(&mut opened.wal, &records, 2);
-        with(&disk, |faults| faults.full_write = full_write);
+        set_faults(&disk, |faults| faults.full_write = full_write);
         disk.stall(false);
         reports.until_durable(1 + sizes.len() as u64);
         let image = disk.state().crash(0);

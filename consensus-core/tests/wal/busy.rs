@@ -1,9 +1,9 @@
 //! A log that receives more records during every sync.
 
 use crate::{
-    faults::with,
+    faults::set_faults,
     simulated::{dir, formatted, payload},
-    support::{Reports, Told, WHO, batch, quiet, record},
+    support::{IDENTITY, ObservedReports, Reports, batch, quiet, record},
 };
 use consensus_core::{
     GroupId, Lsn,
@@ -43,10 +43,17 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
         segment_bytes: 32 << 20,
         ..quiet()
     };
-    let opened = Wal::open_on(Arc::new(disk.clone()), dir(), WHO, options, order.clone());
+    let opened = Wal::open_on(
+        Arc::new(disk.clone()),
+        dir(),
+        IDENTITY,
+        options,
+        order.clone(),
+    );
     let mut wal = opened.unwrap().wal;
     let until = |group, lsn| {
-        let is_durable = |observed: &Told| observed.durable.get(&group) >= Some(&Lsn(lsn));
+        let is_durable =
+            |observed: &ObservedReports| observed.durable.get(&group) >= Some(&Lsn(lsn));
         order.0.until("durable", is_durable);
     };
     wal.append(batch(BULK, 1, &[b"known"]));
@@ -97,13 +104,13 @@ fn a_busy_log_notices_that_its_disk_has_room_again() {
     let disk = formatted();
     let busy = Busy::default();
     let files = Arc::new(disk.clone());
-    let opened = Wal::open_on(files, dir(), WHO, quiet(), busy.clone()).unwrap();
-    with(&disk, |faults| faults.full_files = true);
+    let opened = Wal::open_on(files, dir(), IDENTITY, quiet(), busy.clone()).unwrap();
+    set_faults(&disk, |faults| faults.full_files = true);
     let mut wal = busy.1.lock().unwrap();
     wal.insert(opened.wal).append(record(1, &payload(0)));
     drop(wal);
     let observed = busy.0.until("full", |observed| !observed.full.is_empty());
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     // These syncs take far longer than the log's retry interval.
     let last = Lsn(observed.durable().0 + 200_000);
     let observed = busy.0.until("done", |observed| {

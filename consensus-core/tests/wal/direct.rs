@@ -2,10 +2,10 @@
 
 use crate::{
     exhaustive::every_crash,
-    faulty_disk::{Failing, FaultyDisk},
+    faulty_disk::{FailurePlan, FaultyDisk},
     simulated::{fill, formatted, open, open_with, payload, recovered, segment},
     snapshots::{manifest, read, store, the_file},
-    support::{Reports, WHO, contents, put, quiet, record},
+    support::{IDENTITY, Reports, contents, put, quiet, record},
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -103,9 +103,9 @@ fn an_error_of_the_device_ends_the_log() {
     fill(&mut opened, &reports, 1..=2);
     let mut state = disk.state();
     state.faults = Default::default();
-    state.faults.failing = Some(Failing {
+    state.faults.failing = Some(FailurePlan {
         from: 1,
-        lasting: false,
+        is_persistent: false,
         kind: io::ErrorKind::Other,
     });
     drop(state);
@@ -119,20 +119,20 @@ fn an_error_of_the_device_ends_the_log() {
 #[test]
 fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
     let options = Options {
         segment_bytes: 1 << 20,
         ..quiet()
     };
-    let mut opened = Wal::open(directory.path(), WHO, options, reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), IDENTITY, options, reports.clone()).unwrap();
     for (lsn, bytes) in records() {
         opened.wal.append(record(lsn, &bytes));
         std::fs::read(directory.path().join(format!("{:016x}.wal", 1))).unwrap();
         reports.until_durable(lsn);
     }
     drop(opened);
-    let opened = Wal::open(directory.path(), WHO, options, Reports::default()).unwrap();
+    let opened = Wal::open(directory.path(), IDENTITY, options, Reports::default()).unwrap();
     assert!(contents(&opened.records) == records());
 }
 

@@ -2,10 +2,10 @@
 //! opening and while writing. Every acknowledged record is there afterwards.
 
 use crate::{
-    faulty_disk::{Failing, FaultyDisk, Operation},
+    faulty_disk::{FailurePlan, FaultyDisk, Operation},
     mistaken::small,
     simulated::{crashed, dir, formatted, open_with, payload, recovered},
-    support::{GROUP, Reports, Told, WHO, contents, quiet, record},
+    support::{GROUP, IDENTITY, ObservedReports, Reports, contents, quiet, record},
 };
 use consensus_core::{
     DiskId, Lsn,
@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, io};
 const RECORDS: u64 = 8;
 const RELEASED: u64 = 6;
 
-fn fail(disk: &FaultyDisk, failing: Option<Failing>) {
+fn fail(disk: &FaultyDisk, failing: Option<FailurePlan>) {
     let mut state = disk.state();
     state.faults = Default::default();
     state.faults.failing = failing;
@@ -27,14 +27,19 @@ fn fail(disk: &FaultyDisk, failing: Option<Failing>) {
 
 /// Appends one record after another, each when the one before is on disk. Ends early when the log breaks.
 /// `wait` is called before the wait for each record.
-fn write(opened: &mut Opened, reports: &Reports, mut wait: impl FnMut(u64, &Told)) -> Told {
+fn write(
+    opened: &mut Opened,
+    reports: &Reports,
+    mut wait: impl FnMut(u64, &ObservedReports),
+) -> ObservedReports {
     for lsn in 1..=RECORDS {
         opened.wal.append(record(lsn, &payload(lsn)));
         if lsn == RELEASED {
             opened.wal.release(GROUP, Lsn(RELEASED));
         }
-        let settled =
-            |observed: &Told| observed.failure.is_some() || observed.durable() >= Lsn(lsn);
+        let settled = |observed: &ObservedReports| {
+            observed.failure.is_some() || observed.durable() >= Lsn(lsn)
+        };
         let observed = reports.until("settled or full", |observed| {
             settled(observed) || observed.full.last() == Some(&true)
         });
@@ -123,9 +128,9 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
     let (mut coverage, mut images) = (Coverage::default(), 0);
     for nth in 1.. {
         let disk = formatted();
-        let failing = Failing {
+        let failing = FailurePlan {
             from: nth,
-            lasting: false,
+            is_persistent: false,
             kind: io::ErrorKind::Other,
         };
         fail(&disk, Some(failing));
@@ -139,7 +144,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
             }
             Err(error) => {
                 assert!(matches!(error, OpenError::Io { .. }), "call {nth}: {error}");
-                (Told::default(), true)
+                (ObservedReports::default(), true)
             }
         };
         let Some(failed) = disk.state().faults.failed else {
@@ -167,13 +172,13 @@ fn a_signal_at_any_call_is_not_noticed() {
     let mut coverage = Coverage::default();
     for nth in 1.. {
         let disk = FaultyDisk::default();
-        let failing = Failing {
+        let failing = FailurePlan {
             from: nth,
-            lasting: false,
+            is_persistent: false,
             kind: io::ErrorKind::Interrupted,
         };
         fail(&disk, Some(failing));
-        format_on(&disk, dir(), WHO, DiskId(0xd1)).unwrap();
+        format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).unwrap();
         let reports = Reports::default();
         let mut opened = open_with(&disk, &reports, small()).unwrap();
         let observed = write(&mut opened, &reports, |_, _| {});
@@ -203,9 +208,9 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
     let (mut coverage, mut images, mut full_at_start) = (Coverage::default(), 0, false);
     for nth in 1.. {
         let disk = formatted();
-        let failing = Failing {
+        let failing = FailurePlan {
             from: nth,
-            lasting: true,
+            is_persistent: true,
             kind: io::ErrorKind::StorageFull,
         };
         fail(&disk, Some(failing));
@@ -269,9 +274,9 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
     let mut coverage = Coverage::default();
     for nth in 1.. {
         let disk = image.copy();
-        let failing = Failing {
+        let failing = FailurePlan {
             from: nth,
-            lasting: false,
+            is_persistent: false,
             kind: io::ErrorKind::Other,
         };
         fail(&disk, Some(failing));

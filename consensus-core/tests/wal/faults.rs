@@ -1,12 +1,12 @@
 //! Full disks, failing syncs, short writes.
 
 use crate::{
-    faulty_disk::{Failing, Faults, FaultyDisk, Operation},
+    faulty_disk::{FailurePlan, Faults, FaultyDisk, Operation},
     simulated::{
         crashed, dir, fill, formatted, groups, open, open_with, payload, recovered, segment,
         try_open,
     },
-    support::{GROUP, Reports, WHO, batch, contents, eventually, put, quiet, record},
+    support::{GROUP, IDENTITY, Reports, batch, contents, eventually, put, quiet, record},
 };
 use consensus_core::{
     DiskId, GroupId, Lsn,
@@ -17,7 +17,7 @@ use consensus_core::{
 };
 use std::{io, path::PathBuf, sync::Arc};
 
-pub(crate) fn with(disk: &FaultyDisk, change: impl FnOnce(&mut Faults)) {
+pub(crate) fn set_faults(disk: &FaultyDisk, change: impl FnOnce(&mut Faults)) {
     let faults = &mut disk.state().faults;
     *faults = Faults::default();
     change(faults);
@@ -30,7 +30,7 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
     for nth in 1..=6 {
         let disk = formatted();
         let (mut opened, reports) = open(&disk);
-        with(&disk, |faults| faults.full_write = Some(nth));
+        set_faults(&disk, |faults| faults.full_write = Some(nth));
         for lsn in 1..=8 {
             opened.wal.append(record(lsn, &payload(lsn)));
         }
@@ -56,7 +56,7 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
-    with(&disk, |faults| faults.full_from = Some(1));
+    set_faults(&disk, |faults| faults.full_from = Some(1));
     opened.wal.append(record(2, &payload(2)));
     let observed = reports.until("full", |observed| !observed.full.is_empty());
     assert_eq!((observed.durable(), observed.full), (Lsn(1), vec![true]));
@@ -64,7 +64,7 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     // The partial record was rolled back, and the acknowledged ones remain.
     let image = disk.state().crash(u64::MAX);
     assert_eq!(recovered(&image).unwrap(), 1);
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     let observed = reports.until("with room again", |observed| observed.full.len() == 2);
     assert_eq!(observed.full, [true, false]);
     reports.until_durable(2);
@@ -80,12 +80,12 @@ fn a_full_disk_takes_no_record_that_the_first_release_may_open() {
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
     let version = || disk.bytes(&dir().join("identity"))[12];
-    with(&disk, |faults| faults.full_from = Some(1));
+    set_faults(&disk, |faults| faults.full_from = Some(1));
     opened.wal.forbid_downgrade();
     opened.wal.append(record(2, &payload(2)));
     let observed = reports.until("full", |observed| !observed.full.is_empty());
     assert_eq!((observed.durable(), version()), (Lsn(1), 1));
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     reports.until_durable(2);
     assert_eq!(version(), 2);
     drop(opened);
@@ -103,7 +103,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
         ..quiet()
     };
     let mut opened = open_with(&disk, &reports, options).unwrap();
-    with(&disk, |faults| faults.full_files = true);
+    set_faults(&disk, |faults| faults.full_files = true);
     let mut lsn = 0;
     while reports.now().full.is_empty() {
         lsn += 1;
@@ -120,7 +120,7 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     lsn += 1;
     put(&mut opened.wal, &reports, lsn, &payload(0));
     assert!(disk.names().len() < before.len(), "{:?}", disk.names());
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     let observed = reports.until("with room again", |observed| observed.full.len() == 2);
     assert_eq!((observed.full, observed.failure), (vec![true, false], None));
 }
@@ -132,14 +132,14 @@ fn records_that_wait_for_space_are_not_reported_as_damage() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
-    with(&disk, |faults| faults.full_from = Some(1));
+    set_faults(&disk, |faults| faults.full_from = Some(1));
     opened.wal.append(record(2, &payload(2)));
     reports.until("full", |observed| !observed.full.is_empty());
     let read = |last| read_unwritten_group(&disk, dir(), GROUP, Lsn(last));
     let error = read(2).expect_err("the second is not there");
     assert!(matches!(error, OpenError::Full { .. }), "{error}");
     assert_eq!(read(1).unwrap().len(), 1);
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     reports.until_durable(2);
     assert_eq!(read(2).unwrap().len(), 2);
 }
@@ -151,11 +151,11 @@ fn a_full_disk_does_not_keep_the_log_from_closing() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
-    with(&disk, |faults| faults.full_from = Some(1));
+    set_faults(&disk, |faults| faults.full_from = Some(1));
     opened.wal.append(record(2, &payload(2)));
     drop(opened);
     assert_eq!(reports.now().durable(), Lsn(1));
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     assert_eq!(recovered(&disk).unwrap(), 1);
 }
 
@@ -166,7 +166,7 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
-    with(&disk, |faults| faults.full_files = true);
+    set_faults(&disk, |faults| faults.full_files = true);
     let mut last = 1;
     while reports.now().full.is_empty() {
         last += 1;
@@ -182,7 +182,7 @@ fn a_log_closed_on_a_full_disk_has_no_gap() {
     opened.wal.append(record(last + 2, &payload(0)));
     drop(opened);
     assert_eq!(reports.now().durable(), Lsn(last));
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
     assert_eq!(recovered(&disk).unwrap(), last);
 }
 
@@ -193,7 +193,7 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
     for nth in 1..=5 {
         let disk = formatted();
         let (mut opened, reports) = open(&disk);
-        with(&disk, |faults| faults.fail_sync = Some(nth));
+        set_faults(&disk, |faults| faults.fail_sync = Some(nth));
         for lsn in 1..=6 {
             opened.wal.append(record(lsn, &payload(lsn)));
             let observed = reports.until("told", |observed| {
@@ -230,7 +230,7 @@ fn data_that_a_failed_sync_left_in_memory_is_rewritten_before_it_is_trusted() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
     put(&mut opened.wal, &reports, 1, &payload(1));
-    with(&disk, |faults| faults.fail_sync = Some(1));
+    set_faults(&disk, |faults| faults.fail_sync = Some(1));
     opened.wal.append(record(2, &payload(2)));
     reports.until("broken", |observed| observed.failure.is_some());
     drop(opened);
@@ -253,10 +253,10 @@ fn three_nodes_have_room_on_a_small_volume() {
     disk.state().faults.capacity = Some(64 << 20);
     let nodes = [1, 2, 3].map(|node| {
         let dir = PathBuf::from(format!("/volume/node-{node}"));
-        format_on(&disk, &dir, WHO, DiskId(node)).unwrap();
+        format_on(&disk, &dir, IDENTITY, DiskId(node)).unwrap();
         let reports = Reports::default();
         let (files, options) = (Arc::new(disk.clone()), Options::default());
-        let opened = Wal::open_on(files, &dir, WHO, options, reports.clone()).unwrap();
+        let opened = Wal::open_on(files, &dir, IDENTITY, options, reports.clone()).unwrap();
         (opened, reports)
     });
     for (mut opened, reports) in nodes {
@@ -277,14 +277,14 @@ fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchange
     let mut rejected = 0;
     for nth in 1..=12 {
         let disk = FaultyDisk::default();
-        with(&disk, |faults| {
-            faults.failing = Some(Failing {
+        set_faults(&disk, |faults| {
+            faults.failing = Some(FailurePlan {
                 from: nth,
-                lasting: false,
+                is_persistent: false,
                 kind: io::ErrorKind::InvalidInput,
             });
         });
-        let formatted = format_on(&disk, dir(), WHO, DiskId(1));
+        let formatted = format_on(&disk, dir(), IDENTITY, DiskId(1));
         if disk.state().faults.failed != Some(Operation::SyncDir) {
             continue;
         }
@@ -293,7 +293,7 @@ fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchange
             panic!("call {nth}: {formatted:?}");
         };
         assert!(source.to_string().contains(way_out), "{source}");
-        format_on(&disk, dir(), WHO, DiskId(2)).unwrap();
+        format_on(&disk, dir(), IDENTITY, DiskId(2)).unwrap();
     }
     assert!(rejected >= 3, "the directory twice, the one above it once");
 }
@@ -304,7 +304,7 @@ fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchange
 fn st_17_a_failed_group_acknowledges_none_of_its_waiters() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
-    with(&disk, |faults| faults.fail_sync = Some(1));
+    set_faults(&disk, |faults| faults.fail_sync = Some(1));
     let mut first = record(1, b"one");
     first.forced = false;
     let mut other = batch(GroupId(9), 1, &[b"other"]);
@@ -323,7 +323,7 @@ fn st_17_a_failed_group_acknowledges_none_of_its_waiters() {
 fn short_writes_are_continued() {
     let disk = formatted();
     let (mut opened, reports) = open(&disk);
-    with(&disk, |faults| faults.short = Some(13));
+    set_faults(&disk, |faults| faults.short = Some(13));
     fill(&mut opened, &reports, 1..=3);
     drop(opened);
     assert_eq!(recovered(&disk).unwrap(), 3);
@@ -336,14 +336,14 @@ fn a_start_that_fails_can_be_repeated() {
     let mut rejected = 0;
     for nth in 1..=4 {
         let disk = image.copy();
-        with(&disk, |faults| faults.fail_sync = Some(nth));
+        set_faults(&disk, |faults| faults.fail_sync = Some(nth));
         if let Err(error) = try_open(&disk, &Reports::default()) {
             assert!(matches!(error, OpenError::Io { .. }), "{error}");
             rejected += 1;
         }
         for survivor_mask in [0, u64::MAX] {
             let after = disk.state().crash(survivor_mask);
-            with(&after, |_| {});
+            set_faults(&after, |_| {});
             assert_eq!(recovered(&after).unwrap(), 3);
         }
     }

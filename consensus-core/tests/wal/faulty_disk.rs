@@ -61,11 +61,11 @@ pub(crate) enum Operation {
 
 /// Calls that fail.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Failing {
+pub(crate) struct FailurePlan {
     /// The number of the first one, counted from one over all operations.
     pub(crate) from: usize,
     /// Whether later calls that need disk space fail as well.
-    pub(crate) lasting: bool,
+    pub(crate) is_persistent: bool,
     /// The error that they return.
     pub(crate) kind: io::ErrorKind,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Failing {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Faults {
     /// Calls that fail, whatever they are.
-    pub(crate) failing: Option<Failing>,
+    pub(crate) failing: Option<FailurePlan>,
     /// The first call that failed.
     pub(crate) failed: Option<Operation>,
     operations: usize,
@@ -293,7 +293,7 @@ impl State {
             return Ok(());
         };
         let needs_room = matches!(operation, Create | Rename | Write | Allocate);
-        let still_fails = failing.lasting && needs_room && faults.operations > failing.from;
+        let still_fails = failing.is_persistent && needs_room && faults.operations > failing.from;
         if faults.operations != failing.from && !still_fails {
             return Ok(());
         }

@@ -81,7 +81,7 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
 #[test]
 fn any_edits_of_a_snapshot_are_detected_or_harmless() {
     let image = FaultyDisk::default();
-    snapshots::kept(&image, 5);
+    snapshots::store_snapshot(&image, 5);
     let file = snapshots::the_file(&image);
     let check = |edits: &[u8]| {
         let disk = image.copy();

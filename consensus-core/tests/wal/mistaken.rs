@@ -6,7 +6,7 @@ use crate::{
         crashed, dir, fill, formatted, groups, open, open_with, payload, recovered, segment,
         stopped, try_open,
     },
-    support::{GROUP, Reports, WHO, put, quiet},
+    support::{GROUP, IDENTITY, Reports, put, quiet},
 };
 use consensus_core::{
     ClusterId, DiskId, Lsn, NodeId,
@@ -61,9 +61,9 @@ pub(crate) fn small() -> Options {
 #[test]
 fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();
+    let mut opened = Wal::open(directory.path(), IDENTITY, quiet(), reports.clone()).unwrap();
     for lsn in 1..=4 {
         put(&mut opened.wal, &reports, lsn, b"precious");
     }
@@ -73,7 +73,7 @@ fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
     bytes[512 * 3 + 80] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     for _ in 0..2 {
-        let opened = Wal::open(directory.path(), WHO, quiet(), Reports::default());
+        let opened = Wal::open(directory.path(), IDENTITY, quiet(), Reports::default());
         let Err(OpenError::Damaged(damage)) = opened else {
             panic!("opened a damaged log");
         };
@@ -225,7 +225,7 @@ fn st_11_a_file_of_another_node_is_rejected() {
             "cluster",
             Identity {
                 cluster: ClusterId(0xc2),
-                ..WHO
+                ..IDENTITY
             },
             DiskId(0xd1),
         ),
@@ -233,11 +233,11 @@ fn st_11_a_file_of_another_node_is_rejected() {
             "node",
             Identity {
                 node: NodeId(4),
-                ..WHO
+                ..IDENTITY
             },
             DiskId(0xd1),
         ),
-        ("disk", WHO, DiskId(0xd2)),
+        ("disk", IDENTITY, DiskId(0xd2)),
     ];
     for (field, identity, id) in others {
         let other = FaultyDisk::default();

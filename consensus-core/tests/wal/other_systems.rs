@@ -4,7 +4,7 @@
 use crate::{
     faulty_disk::FaultyDisk,
     simulated::{dir, fill, formatted, open, recovered, segment, try_open},
-    support::{GROUP, Reports, WHO},
+    support::{GROUP, IDENTITY, Reports},
 };
 use consensus_core::{
     DiskId, Lsn,
@@ -46,6 +46,6 @@ fn a_directory_is_formatted_though_its_parent_cannot_be_synced() {
     let disk = FaultyDisk::default();
     disk.create_dir(dir()).expect("it can be made");
     disk.state().faults.unsynced = dir().parent().map(Into::into);
-    format_on(&disk, dir(), WHO, DiskId(0xd1)).expect("the directory was there before");
+    format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).expect("the directory was there before");
     assert_eq!(recovered(&disk).expect("it starts"), 0);
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     simulated::{dir, fill, formatted, open, payload},
-    support::{GROUP, Reports, WHO, batch, contents, quiet},
+    support::{GROUP, IDENTITY, Reports, batch, contents, quiet},
 };
 use consensus_core::{
     GroupId, Lsn,
@@ -41,7 +41,7 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
     for (bytes_max, is_on_disk) in [(2_000, true), (1 << 20, false)] {
         let (files, reports) = (Arc::new(disk.clone()), Reports::default());
         let (_opened, records) =
-            Wal::open_within(files, dir(), WHO, quiet(), reports, bytes_max).unwrap();
+            Wal::open_within(files, dir(), IDENTITY, quiet(), reports, bytes_max).unwrap();
         assert_eq!(records[&GROUP].is_on_disk(), is_on_disk);
         assert_has(&records[&GROUP], 18..=40);
         assert!(!records[&other].is_on_disk() && records[&other].iter().count() == 40);
@@ -51,8 +51,8 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
 #[test]
 fn a_record_that_was_corrupted_after_the_start_is_not_read_back() {
     let (directory, reports) = (TempDir::new().unwrap(), Reports::default());
-    wal::format(directory.path(), WHO).unwrap();
-    let mut opened = Wal::open(directory.path(), WHO, quiet(), reports.clone()).unwrap();
+    wal::format(directory.path(), IDENTITY).unwrap();
+    let mut opened = Wal::open(directory.path(), IDENTITY, quiet(), reports.clone()).unwrap();
     fill(&mut opened, &reports, 1..=3);
     let location = &wal::places(directory.path()).unwrap()[1];
     let file = OpenOptions::new().write(true).open(&location.file).unwrap();

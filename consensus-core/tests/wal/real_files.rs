@@ -2,7 +2,7 @@
 
 use crate::{
     snapshots::{chunks, manifest},
-    support::{GROUP, Reports, WHO, batch, contents, eventually, put, quiet, record},
+    support::{GROUP, IDENTITY, Reports, batch, contents, eventually, put, quiet, record},
 };
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn, NodeId,
@@ -26,9 +26,15 @@ use tempfile::TempDir;
 #[test]
 fn an_acknowledged_record_is_there_after_a_restart() {
     let directory = TempDir::new().unwrap();
-    let disk = format(directory.path(), WHO).unwrap();
+    let disk = format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(
+        directory.path(),
+        IDENTITY,
+        Options::default(),
+        reports.clone(),
+    )
+    .unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(1), disk));
     assert!(opened.records.is_empty());
     put(&mut opened.wal, &reports, 1, b"one");
@@ -38,7 +44,7 @@ fn an_acknowledged_record_is_there_after_a_restart() {
 
     let opened = Wal::open(
         directory.path(),
-        WHO,
+        IDENTITY,
         Options::default(),
         Reports::default(),
     )
@@ -58,9 +64,15 @@ fn an_acknowledged_record_is_there_after_a_restart() {
 #[test]
 fn an_unforced_record_becomes_durable_by_itself() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(
+        directory.path(),
+        IDENTITY,
+        Options::default(),
+        reports.clone(),
+    )
+    .unwrap();
     let mut lazy = record(1, b"lazy");
     lazy.forced = false;
     opened.wal.append(lazy);
@@ -72,7 +84,7 @@ fn an_unforced_record_becomes_durable_by_itself() {
 fn an_empty_directory_is_never_formatted_implicitly() {
     let directory = TempDir::new().unwrap();
     let data = directory.path().join("data");
-    let open = || Wal::open(&data, WHO, Options::default(), Reports::default());
+    let open = || Wal::open(&data, IDENTITY, Options::default(), Reports::default());
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
     std::fs::create_dir(&data).unwrap();
     assert!(matches!(open(), Err(OpenError::NotFormatted { .. })));
@@ -86,11 +98,12 @@ fn directories_and_files_are_readable_only_by_their_owner() {
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).unwrap();
     let data = directory.path().join("node/data");
-    format(&data, WHO).unwrap();
+    format(&data, IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(&data, WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(&data, IDENTITY, Options::default(), reports.clone()).unwrap();
     put(&mut opened.wal, &reports, 1, b"a password");
-    let snapshots = SnapshotStore::open(Arc::new(RealFileSystem), &data.join("s"), WHO.cluster);
+    let snapshots =
+        SnapshotStore::open(Arc::new(RealFileSystem), &data.join("s"), IDENTITY.cluster);
     let stored = snapshots.unwrap().keep(&manifest(1), chunks(1).into_iter());
     stored.unwrap();
     drop(opened);
@@ -114,8 +127,8 @@ fn directories_and_files_are_readable_only_by_their_owner() {
 #[test]
 fn a_non_empty_directory_is_not_formatted() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
-    let reformatted = format(directory.path(), WHO);
+    format(directory.path(), IDENTITY).unwrap();
+    let reformatted = format(directory.path(), IDENTITY);
     assert!(
         matches!(reformatted, Err(FormatError::NotEmpty { .. })),
         "{reformatted:?}"
@@ -127,10 +140,10 @@ fn a_non_empty_directory_is_not_formatted() {
 fn a_new_ext4_disk_counts_as_empty() {
     let directory = TempDir::new().unwrap();
     std::fs::create_dir_all(directory.path().join("lost+found")).unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     Wal::open(
         directory.path(),
-        WHO,
+        IDENTITY,
         Options::default(),
         Reports::default(),
     )
@@ -140,11 +153,11 @@ fn a_new_ext4_disk_counts_as_empty() {
 #[test]
 fn a_log_is_open_once_at_a_time() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let open = || {
         Wal::open(
             directory.path(),
-            WHO,
+            IDENTITY,
             Options::default(),
             Reports::default(),
         )
@@ -172,9 +185,9 @@ fn a_log_is_open_once_at_a_time() {
 #[test]
 fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let start = || {
-        let opened = Wal::open(directory.path(), WHO, quiet(), Reports::default());
+        let opened = Wal::open(directory.path(), IDENTITY, quiet(), Reports::default());
         drop(opened.unwrap());
     };
     start();
@@ -196,10 +209,16 @@ fn a_reserve_that_was_copied_as_a_hole_takes_up_its_room_again() {
 #[test]
 fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
     let reports = Reports::default();
-    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports.clone()).unwrap();
+    let mut opened = Wal::open(
+        directory.path(),
+        IDENTITY,
+        Options::default(),
+        reports.clone(),
+    )
+    .unwrap();
     put(&mut opened.wal, &reports, 1, b"one");
     assert_eq!(version(), 1);
     opened.wal.forbid_downgrade();
@@ -209,7 +228,7 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
 
     let opened = Wal::open(
         directory.path(),
-        WHO,
+        IDENTITY,
         Options::default(),
         Reports::default(),
     )
@@ -223,9 +242,9 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
 #[test]
 fn a_log_is_marked_against_the_first_release_even_without_a_new_record() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(directory.path(), WHO, Options::default(), reports).unwrap();
+    let mut opened = Wal::open(directory.path(), IDENTITY, Options::default(), reports).unwrap();
     opened.wal.forbid_downgrade();
     let identity = directory.path().join("identity");
     eventually("said", || std::fs::read(&identity).unwrap()[12] == 2);
@@ -234,10 +253,10 @@ fn a_log_is_marked_against_the_first_release_even_without_a_new_record() {
 #[test]
 fn another_node_does_not_open_the_log() {
     let directory = TempDir::new().unwrap();
-    format(directory.path(), WHO).unwrap();
+    format(directory.path(), IDENTITY).unwrap();
     let other = Identity {
         node: NodeId(4),
-        ..WHO
+        ..IDENTITY
     };
     let opened = Wal::open(
         directory.path(),
@@ -256,7 +275,7 @@ fn another_node_does_not_open_the_log() {
 fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     let directory = TempDir::new().unwrap();
     let store =
-        SnapshotStore::open(Arc::new(RealFileSystem), directory.path(), WHO.cluster).unwrap();
+        SnapshotStore::open(Arc::new(RealFileSystem), directory.path(), IDENTITY.cluster).unwrap();
     let keep = |index, chunks: Vec<_>| store.keep(&manifest(index), chunks.into_iter()).unwrap();
     let file = |index| {
         let names = std::fs::read_dir(directory.path()).unwrap();
@@ -321,9 +340,9 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
             let data = directory
                 .path()
                 .join(format!("{number}-{needs_new_segment}"));
-            format(&data, WHO).unwrap();
+            format(&data, IDENTITY).unwrap();
             let reports = Reports::default();
-            let mut opened = Wal::open(&data, WHO, options, reports.clone()).unwrap();
+            let mut opened = Wal::open(&data, IDENTITY, options, reports.clone()).unwrap();
             put(&mut opened.wal, &reports, 1, b"before");
             mistake(&data);
             if needs_new_segment {

@@ -1,7 +1,7 @@
 //! When a long log asks its group to rewrite its live records.
 
 use crate::{
-    faults::with,
+    faults::set_faults,
     faulty_disk::FaultyDisk,
     simulated::{dir, fill, formatted, open, open_with, payload, segment, try_open},
     support::{GROUP, Reports, batch, put, quiet},
@@ -112,12 +112,12 @@ fn a_full_disk_still_requests_a_reclaim() {
     let disk = formatted();
     let mut registers = Registers::new(&disk);
     while registers.reclaim() {}
-    with(&disk, |faults| faults.full_files = true);
+    set_faults(&disk, |faults| faults.full_files = true);
     while registers.reports.now().full.is_empty() {
         registers.put(b"traffic");
     }
     assert!(registers.opened.wal.reclaim(GROUP).is_some());
-    with(&disk, |_| {});
+    set_faults(&disk, |_| {});
 }
 
 /// An inactive group pins the oldest segment until its records are copied to the end of the log.

@@ -2,7 +2,7 @@
 
 use crate::{
     faulty_disk::FaultyDisk,
-    support::{Reports, WHO, contents, put, quiet},
+    support::{IDENTITY, Reports, contents, put, quiet},
 };
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
@@ -26,7 +26,7 @@ pub(crate) fn segment(number: u64) -> PathBuf {
 
 pub(crate) fn formatted() -> FaultyDisk {
     let disk = FaultyDisk::default();
-    format_on(&disk, dir(), WHO, DiskId(0xd1)).unwrap();
+    format_on(&disk, dir(), IDENTITY, DiskId(0xd1)).unwrap();
     disk
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn open_with(
     options: Options,
 ) -> Result<Opened, OpenError> {
     let witness = Witness(disk.clone(), reports.clone());
-    Wal::open_on(Arc::new(disk.clone()), dir(), WHO, options, witness)
+    Wal::open_on(Arc::new(disk.clone()), dir(), IDENTITY, options, witness)
 }
 
 pub(crate) fn open(disk: &FaultyDisk) -> (Opened, Reports) {

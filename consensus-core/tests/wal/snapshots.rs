@@ -1,6 +1,6 @@
 //! Tests of snapshot files: crashes, damage and removal.
 
-use crate::{faulty_disk::FaultyDisk, support::WHO};
+use crate::{faulty_disk::FaultyDisk, support::IDENTITY};
 use bytes::Bytes;
 use consensus_core::{
     Epoch, Index,
@@ -38,10 +38,11 @@ pub(crate) fn chunks(index: u64) -> Vec<Bytes> {
 }
 
 pub(crate) fn store(disk: &FaultyDisk) -> SnapshotStore {
-    SnapshotStore::open(Arc::new(disk.clone()), dir(), WHO.cluster).expect("the directory opens")
+    SnapshotStore::open(Arc::new(disk.clone()), dir(), IDENTITY.cluster)
+        .expect("the directory opens")
 }
 
-pub(crate) fn kept(disk: &FaultyDisk, index: u64) -> Manifest {
+pub(crate) fn store_snapshot(disk: &FaultyDisk, index: u64) -> Manifest {
     let stored = store(disk).keep(&manifest(index), chunks(index).into_iter());
     stored.expect("there is room")
 }
@@ -57,7 +58,7 @@ pub(crate) fn the_file(disk: &FaultyDisk) -> PathBuf {
 #[test]
 fn a_snapshot_is_read_as_it_was_kept() {
     let disk = FaultyDisk::default();
-    let manifest = kept(&disk, 5);
+    let manifest = store_snapshot(&disk, 5);
     assert_eq!(manifest.size, disk.bytes(&the_file(&disk)).len() as u64);
     let reopened = store(&disk.copy());
     assert_eq!(reopened.manifests(), [manifest]);
@@ -69,10 +70,10 @@ fn a_snapshot_is_read_as_it_was_kept() {
 #[test]
 fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     let disk = disk.copy();
     disk.record();
-    kept(&disk, 9);
+    store_snapshot(&disk, 9);
     disk.state().acknowledged = 1;
     let mut states = 0;
     for state in disk.history() {
@@ -105,7 +106,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
 #[test]
 fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     let file = the_file(&disk);
     let good = disk.bytes(&file);
     for offset in 0..good.len() {
@@ -140,7 +141,7 @@ fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
 #[test]
 fn a_full_disk_leaves_nothing_behind_and_costs_nothing_kept() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     let store = store(&disk);
     disk.state().faults.full_files = true;
     let rejected = store.keep(&manifest(9), chunks(9).into_iter());
@@ -159,7 +160,7 @@ fn a_full_disk_leaves_nothing_behind_and_costs_nothing_kept() {
 #[test]
 fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     let (store, before) = (store(&disk), disk.names());
     let large = Bytes::from(vec![1; 3 << 20]);
     let breaks = (0..2).map(|piece| match piece {
@@ -175,7 +176,7 @@ fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
 #[test]
 fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     drop(
         disk.create(&dir().join("6.writing"))
             .expect("there is room"),
@@ -222,8 +223,8 @@ fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reade
 #[test]
 fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
-    kept(&disk, 7);
+    store_snapshot(&disk, 5);
+    store_snapshot(&disk, 7);
     drop(
         disk.create(&dir().join("6.writing"))
             .expect("there is room"),
@@ -272,7 +273,7 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
 #[test]
 fn a_damaged_snapshot_is_deleted_when_the_log_depends_on_a_newer_one() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     disk.damage(&the_file(&disk), |bytes| bytes[60] ^= 1);
     let store = store(&disk);
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
@@ -296,7 +297,7 @@ fn copy_into(
 #[test]
 fn a_copy_is_the_same_snapshot_and_comes_once() {
     let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
-    let manifest = kept(&source_disk, 5);
+    let manifest = store_snapshot(&source_disk, 5);
     let bytes = source_disk.bytes(&the_file(&source_disk));
     let target = store(&target_disk);
     copy_into(&target, &manifest, &bytes).unwrap();
@@ -310,7 +311,7 @@ fn a_copy_is_the_same_snapshot_and_comes_once() {
 #[test]
 fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     let (source_disk, target_disk) = (FaultyDisk::default(), FaultyDisk::default());
-    let manifest = kept(&source_disk, 5);
+    let manifest = store_snapshot(&source_disk, 5);
     let mut bytes = source_disk.bytes(&the_file(&source_disk));
     let target = store(&target_disk);
     bytes[60] ^= 1;
@@ -335,7 +336,7 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
 #[test]
 fn another_clusters_snapshot_is_rejected() {
     let disk = FaultyDisk::default();
-    kept(&disk, 5);
+    store_snapshot(&disk, 5);
     let other = consensus_core::ClusterId(0xbad);
     let store = SnapshotStore::open(Arc::new(disk), dir(), other).unwrap();
     let error = read(&store, 5).unwrap_err();
@@ -346,7 +347,7 @@ fn another_clusters_snapshot_is_rejected() {
 fn real_files_keep_a_snapshot_too() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("snapshots");
-    let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, WHO.cluster).unwrap();
+    let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, IDENTITY.cluster).unwrap();
     let large: Vec<Bytes> = (0..30u8).map(|i| vec![i; 400 << 10].into()).collect();
     open()
         .keep(&manifest(5), large.clone().into_iter())
@@ -379,11 +380,11 @@ fn a_large_snapshot_is_verified_before_its_second_chunk_instead_of_on_opening() 
 #[test]
 fn checkpoints_retire_a_full_snapshot_unless_it_is_retained() {
     let disk = FaultyDisk::default();
-    kept(&disk, 4);
-    let full = kept(&disk, 5);
+    store_snapshot(&disk, 4);
+    let full = store_snapshot(&disk, 5);
     let store = store(&disk);
     let checkpoint = Manifest {
-        id: SnapshotId::of_checkpoint(WHO.node, Index(6)),
+        id: SnapshotId::of_checkpoint(IDENTITY.node, Index(6)),
         ..manifest(6)
     };
     let stored = store.keep(&checkpoint, chunks(6).into_iter());

@@ -15,37 +15,41 @@ use std::{
 };
 
 pub(crate) const GROUP: GroupId = GroupId(0);
-pub(crate) const WHO: Identity = Identity {
+pub(crate) const IDENTITY: Identity = Identity {
     cluster: ClusterId(0xc1),
     node: NodeId(3),
 };
 
 /// The reports of a disk.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct ObservedReports {
     pub(crate) durable: BTreeMap<GroupId, Lsn>,
     pub(crate) failure: Option<DiskFailure>,
     pub(crate) full: Vec<bool>,
     pub(crate) undeleted: Vec<String>,
 }
 
-impl Told {
+impl ObservedReports {
     pub(crate) fn durable(&self) -> Lsn {
         self.durable.get(&GROUP).copied().unwrap_or_default()
     }
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Reports(Arc<(Mutex<Told>, Condvar)>);
+pub(crate) struct Reports(Arc<(Mutex<ObservedReports>, Condvar)>);
 
 impl Reports {
-    fn record(&self, change: impl FnOnce(&mut Told)) {
+    fn record(&self, change: impl FnOnce(&mut ObservedReports)) {
         change(&mut self.0.0.lock().expect("no panic under the lock"));
         self.0.1.notify_all();
     }
 
     /// Waits until `done`. The one-minute timeout only guards against a hang.
-    pub(crate) fn until(&self, description: &str, done: impl Fn(&Told) -> bool) -> Told {
+    pub(crate) fn until(
+        &self,
+        description: &str,
+        done: impl Fn(&ObservedReports) -> bool,
+    ) -> ObservedReports {
         let observed = self.0.0.lock().expect("no panic under the lock");
         let minute = Duration::from_secs(60);
         let waited = self
@@ -61,7 +65,7 @@ impl Reports {
         self.until(&format!("durable up to {lsn}"), |t| t.durable() >= Lsn(lsn));
     }
 
-    pub(crate) fn now(&self) -> Told {
+    pub(crate) fn now(&self) -> ObservedReports {
         self.0.0.lock().expect("no panic under the lock").clone()
     }
 }

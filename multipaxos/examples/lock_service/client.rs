@@ -10,12 +10,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 /// How long a call is retried before it fails.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Polling interval of a client that waits for a lock.
-pub(crate) const LOOK: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) type Anything<T> = Result<T, Box<dyn Error>>;
+pub(crate) type AnyResult<T> = Result<T, Box<dyn Error>>;
 
 /// Parses a lease duration, given in whole seconds.
-pub(crate) fn lease(seconds: &str) -> Anything<Duration> {
+pub(crate) fn lease(seconds: &str) -> AnyResult<Duration> {
     let longest = u64::MAX / 1000;
     match seconds.parse() {
         Ok(seconds) if seconds <= longest => Ok(Duration::from_secs(seconds)),
@@ -29,11 +29,11 @@ pub(crate) fn lease(seconds: &str) -> Anything<Duration> {
 
 /// Sends a query without opening a client session, because nodes retain a limited number of
 /// sessions: see [`Holder`].
-pub(crate) async fn query(client: &Client, operation: &Operation) -> Anything<Outcome> {
+pub(crate) async fn query(client: &Client, operation: &Operation) -> AnyResult<Outcome> {
     decode_outcome(client.read(encode(operation), TIMEOUT).await?)
 }
 
-fn decode_outcome(response: Bytes) -> Anything<Outcome> {
+fn decode_outcome(response: Bytes) -> AnyResult<Outcome> {
     match Outcome::decode(response)? {
         Outcome::NoSession {} => Err("no such session: it has expired or was closed".into()),
         Outcome::Malformed {} => Err("the service cannot decode the request".into()),
@@ -45,11 +45,11 @@ fn decode_outcome(response: Bytes) -> Anything<Outcome> {
 pub(crate) struct Caller(Session);
 
 impl Caller {
-    pub(crate) async fn connect(client: &Client) -> Anything<Self> {
+    pub(crate) async fn connect(client: &Client) -> AnyResult<Self> {
         Ok(Self(client.session(TIMEOUT).await?))
     }
 
-    pub(crate) async fn ask(&mut self, operation: &Operation) -> Anything<Outcome> {
+    pub(crate) async fn execute(&mut self, operation: &Operation) -> AnyResult<Outcome> {
         decode_outcome(self.0.call(encode(operation)).await?)
     }
 }
@@ -75,15 +75,15 @@ pub(crate) struct Holder {
 const LOST: &str = "lost: the lease has run out";
 
 impl Holder {
-    pub(crate) async fn open(mut caller: Caller, lease: Duration) -> Anything<Self> {
+    pub(crate) async fn open(mut caller: Caller, lease: Duration) -> AnyResult<Self> {
         let valid_until = Instant::now() + lease;
         let open = Operation::Open {
             lease: lease.as_millis() as u64,
         };
-        let Outcome::Session { session } = caller.ask(&open).await? else {
+        let Outcome::Session { session } = caller.execute(&open).await? else {
             return Err("the service does not open sessions".into());
         };
-        // Retry for as long as the service is unavailable: the lease bounds `ask`.
+        // Retry for as long as the service is unavailable: the lease bounds `execute`.
         caller.0.patience = Duration::MAX;
         Ok(Self {
             caller,
@@ -94,20 +94,20 @@ impl Holder {
     }
 
     /// Returns the service's response, if it arrives while the lease is known to be valid.
-    async fn ask(&mut self, operation: &Operation) -> Anything<Outcome> {
-        let response = timeout_at(self.valid_until, self.caller.ask(operation));
+    async fn execute(&mut self, operation: &Operation) -> AnyResult<Outcome> {
+        let response = timeout_at(self.valid_until, self.caller.execute(operation));
         response.await.map_err(|_| LOST)?
     }
 
-    async fn renew(&mut self) -> Anything<()> {
+    async fn renew(&mut self) -> AnyResult<()> {
         let valid_until = Instant::now() + self.lease;
         let session = self.session;
-        self.ask(&Operation::Keep { session }).await?;
+        self.execute(&Operation::Keep { session }).await?;
         self.valid_until = valid_until;
         Ok(())
     }
 
-    async fn keep_when_due(&mut self) -> Anything<()> {
+    async fn keep_when_due(&mut self) -> AnyResult<()> {
         sleep_until(self.due()).await;
         self.renew().await
     }
@@ -118,7 +118,7 @@ impl Holder {
     }
 
     /// Waits until the lock is granted.
-    pub(crate) async fn lock(&mut self, name: &Bytes) -> Anything<Token> {
+    pub(crate) async fn lock(&mut self, name: &Bytes) -> AnyResult<Token> {
         let (session, name) = (self.session, name.clone());
         let mut acquire = Operation::Acquire {
             session,
@@ -126,12 +126,12 @@ impl Holder {
             waits: true,
         };
         loop {
-            if let Outcome::Held { token } = self.ask(&acquire).await? {
+            if let Outcome::Held { token } = self.execute(&acquire).await? {
                 return Ok(token);
             }
             let name = name.clone();
             acquire = Operation::Stands { session, name };
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             if Instant::now() >= self.due() {
                 self.renew().await?;
             }
@@ -140,7 +140,7 @@ impl Holder {
 
     /// Renews the lease until `done` completes, then closes the session. Fails as soon as another
     /// session may hold this session's locks.
-    pub(crate) async fn keep_until(mut self, done: impl Future<Output = ()>) -> Anything<()> {
+    pub(crate) async fn keep_until(mut self, done: impl Future<Output = ()>) -> AnyResult<()> {
         let mut done = std::pin::pin!(done);
         loop {
             tokio::select! {
@@ -151,7 +151,7 @@ impl Holder {
         // The locks are no longer needed, so do not wait long for the response.
         self.caller.0.patience = TIMEOUT;
         let session = self.session;
-        self.ask(&Operation::Close { session }).await?;
+        self.execute(&Operation::Close { session }).await?;
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ mod commands;
 mod service;
 mod snapshot;
 
-use client::{Anything, Caller, Holder, LOOK, lease, query};
+use client::{AnyResult, Caller, Holder, POLL_INTERVAL, lease, query};
 use commands::{Change, Operation, Outcome, encode};
 use consensus_core::NodeId;
 use multipaxos::MultiPaxos;
@@ -68,7 +68,7 @@ async fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn command(stderr: NonBlocking) -> Anything<()> {
+async fn command(stderr: NonBlocking) -> AnyResult<()> {
     let words: Vec<String> = env::args().skip(1).collect();
     let [dir, addresses, command @ ..] = &words[..] else {
         return Err(USAGE.into());
@@ -119,7 +119,7 @@ async fn command(stderr: NonBlocking) -> Anything<()> {
     if let Operation::Check { .. } | Operation::Holder { .. } = operation {
         return print(query(&client, &operation).await?);
     }
-    match Caller::connect(&client).await?.ask(&operation).await? {
+    match Caller::connect(&client).await?.execute(&operation).await? {
         // The session is still queued from an earlier `lock`.
         Outcome::Waiting { .. } if command[0] == "try-lock" => {
             Err("another session has the lock, and this one waits for it".into())
@@ -128,7 +128,7 @@ async fn command(stderr: NonBlocking) -> Anything<()> {
     }
 }
 
-async fn run(site: &ClusterDir, node: NodeId, stderr: NonBlocking) -> Anything<()> {
+async fn run(site: &ClusterDir, node: NodeId, stderr: NonBlocking) -> AnyResult<()> {
     // Log the node's events, such as leader changes.
     let log = tracing_subscriber::fmt().with_writer(stderr);
     log.with_ansi(false).init();
@@ -139,7 +139,7 @@ async fn run(site: &ClusterDir, node: NodeId, stderr: NonBlocking) -> Anything<(
     Ok(node.wait().await?)
 }
 
-fn print(outcome: Outcome) -> Anything<()> {
+fn print(outcome: Outcome) -> AnyResult<()> {
     match outcome {
         Outcome::Session { session } => println!("{session}"),
         Outcome::Held { token } => println!("{token}"),
@@ -159,7 +159,7 @@ fn print(outcome: Outcome) -> Anything<()> {
 }
 
 /// Holds a lock until standard input is closed.
-async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> Anything<()> {
+async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> AnyResult<()> {
     // Start reading before acquiring the lock: the parent process may close standard input
     // immediately.
     let (end, end_signal) = oneshot::channel();
@@ -178,7 +178,7 @@ async fn hold(site: &ClusterDir, name: &str, lease: Duration) -> Anything<()> {
 }
 
 /// Prints lock events, and keeps going when nodes fail.
-async fn watch(client: &Client, prefix: &str) -> Anything<()> {
+async fn watch(client: &Client, prefix: &str) -> AnyResult<()> {
     // Query past the last event, so that the response carries the current log index.
     let mut after = u64::MAX;
     loop {
@@ -205,6 +205,6 @@ async fn watch(client: &Client, prefix: &str) -> Anything<()> {
             }
             _ => return Err("the service returned no events".into()),
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -22,12 +22,15 @@ pub(crate) struct Session {
     pub(crate) lease: Duration,
     /// Expiry time on the service's clock. The first tick after opening or renewal sets it: until
     /// then the clock lags, and the lease would expire earlier than the client expects.
-    pub(crate) ends: Duration,
+    pub(crate) expires_at: Duration,
 }
 
 impl Session {
     const fn new(lease: Duration) -> Self {
-        Self { lease, ends: NEVER }
+        Self {
+            lease,
+            expires_at: NEVER,
+        }
     }
 
     /// Creates a session whose lease starts now. The state has the millisecond range of a snapshot,
@@ -35,21 +38,18 @@ impl Session {
     /// snapshot.
     fn starting_at(now: Duration, lease: Duration) -> Self {
         let expires_at = now.saturating_add(lease).min(NEVER);
-        Self {
-            lease,
-            ends: expires_at,
-        }
+        Self { lease, expires_at }
     }
 
     /// Handles a tick and returns whether the lease has expired. `is_new` is true if the tick
     /// advanced the clock.
     fn ticks(&mut self, now: Duration, is_new: bool) -> bool {
-        if self.ends == NEVER && is_new {
+        if self.expires_at == NEVER && is_new {
             // Add one millisecond, because the clock rounds down.
             let starts_at = now.saturating_add(Duration::from_millis(1));
             *self = Self::starting_at(starts_at, self.lease);
         }
-        self.ends <= now && self.ends < NEVER
+        self.expires_at <= now && self.expires_at < NEVER
     }
 }
 

@@ -62,7 +62,7 @@ impl Service {
             .map(|(id, session)| Piece::Session {
                 id,
                 lease: millis(session.lease),
-                ends: millis(session.ends),
+                ends: millis(session.expires_at),
             });
         let locks = self.locks.into_iter().map(|(name, lock)| Piece::Lock {
             name,
@@ -93,13 +93,7 @@ impl Service {
                 }
                 Piece::Session { id, lease, ends } => {
                     let [lease, expires_at] = [lease, ends].map(Duration::from_millis);
-                    service.sessions.insert(
-                        id,
-                        Session {
-                            lease,
-                            ends: expires_at,
-                        },
-                    );
+                    service.sessions.insert(id, Session { lease, expires_at });
                 }
                 Piece::Lock {
                     name,

@@ -18,8 +18,8 @@ fn one_accepts() -> Options {
 
 /// Asserts that both nodes delivered the same entries.
 fn assert_agreement(cluster: &Cluster, first: u16, other: u16) {
-    let committed = cluster.told(first);
-    for (slot, command) in cluster.told(other) {
+    let committed = cluster.committed(first);
+    for (slot, command) in cluster.committed(other) {
         let same = committed.iter().find(|(index, _)| *index == slot);
         assert!(
             same.is_none_or(|(_, existing)| *existing == command),
@@ -38,7 +38,7 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
     others.iter().for_each(|node| cluster.cut(leader, *node));
     cluster.propose(leader, "acknowledged");
-    let committed = cluster.told(leader);
+    let committed = cluster.committed(leader);
     assert_eq!(
         committed.last().map(|(_, command)| command.as_deref()),
         Some(Some("acknowledged"))
@@ -62,7 +62,7 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     cluster.heal();
     cluster.run(2 * SECOND);
     assert_eq!(cluster.leaders().len(), 1);
-    assert_eq!(cluster.told(others[0]), cluster.told(leader));
+    assert_eq!(cluster.committed(others[0]), cluster.committed(leader));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_majority_may_be_named() {
     let leader = cluster.leaders()[0];
     cluster.propose(leader, "x");
     cluster.run(SECOND);
-    assert_eq!(cluster.told(1), cluster.told(leader));
+    assert_eq!(cluster.committed(1), cluster.committed(leader));
 }
 
 /// Heartbeats of release 0.1.0 carry no settings, and such a node echoes its peers' settings as

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Node 1 leads. The nodes in `behind` missed two hundred commands, and take seconds to catch up
+/// Node 1 leads. The nodes in `lagging` missed two hundred commands, and take seconds to catch up
 /// over slow links.
-fn with_nodes_behind(count: u16, behind: &[u16]) -> Cluster {
+fn with_nodes_behind(count: u16, lagging: &[u16]) -> Cluster {
     let options = Options {
         alpha: 8,
         append_bytes_max: 10_000,
@@ -27,20 +27,23 @@ fn with_nodes_behind(count: u16, behind: &[u16]) -> Cluster {
         cluster.run(200 * MILLISECOND);
     }
     assert_eq!(cluster.leaders(), [1]);
-    let disks: Vec<_> = behind.iter().map(|node| cluster.stop(*node)).collect();
+    let disks: Vec<_> = lagging.iter().map(|node| cluster.stop(*node)).collect();
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
         cluster.run(5 * MILLISECOND);
     }
-    for (node, disk) in behind.iter().zip(disks) {
+    for (node, disk) in lagging.iter().zip(disks) {
         (1..=count).for_each(|from| cluster.slow_down(from, *node, 5_000));
         cluster.start(*node, disk);
     }
     cluster.run(200 * MILLISECOND);
-    for node in behind {
-        let (known, chosen) = (cluster.status(*node).chosen, cluster.status(1).chosen);
-        assert!(known.0 + 100 < chosen.0, "{node} has caught up: {known}");
+    for node in lagging {
+        let (node_chosen, chosen) = (cluster.status(*node).chosen, cluster.status(1).chosen);
+        assert!(
+            node_chosen.0 + 100 < chosen.0,
+            "{node} has caught up: {node_chosen}"
+        );
     }
     cluster
 }
@@ -53,11 +56,11 @@ fn transfer(cluster: &mut Cluster, to: Option<u16>) {
 /// The nodes that were asked to take over since `before` messages were sent.
 fn successors(cluster: &Cluster, before: usize) -> Vec<u16> {
     let sent = cluster.sent[before..].iter();
-    let asked = sent.filter_map(|(_, to, message)| match message {
+    let recipients = sent.filter_map(|(_, to, message)| match message {
         Message::Succeed { .. } => Some(*to),
         _ => None,
     });
-    asked.collect()
+    recipients.collect()
 }
 
 fn rejections(cluster: &Cluster) -> Vec<Reason> {
@@ -107,8 +110,8 @@ fn the_voters_that_have_the_data_cannot_all_be_removed() {
     remove(&mut cluster, 2);
     assert_eq!(rejections(&cluster), []);
     remove(&mut cluster, 3);
-    let behind = Reason::TooFarBehind { node: NodeId(4) };
-    assert_eq!(rejections(&cluster), [behind]);
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
+    assert_eq!(rejections(&cluster), [too_far_behind]);
     cluster.run(20_000 * MILLISECOND);
     remove(&mut cluster, 3);
     assert_eq!(rejections(&cluster).len(), 1, "4 and 5 have caught up");

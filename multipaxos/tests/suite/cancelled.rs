@@ -21,7 +21,7 @@ fn rejections(cluster: &Cluster, leader: u16) -> Vec<Reason> {
 }
 
 /// Three nodes whose leader has at most one slot in flight.
-fn led() -> (Cluster, u16) {
+fn cluster_with_leader() -> (Cluster, u16) {
     let options = Options {
         alpha: 2,
         ..Options::default()
@@ -33,7 +33,7 @@ fn led() -> (Cluster, u16) {
 }
 
 /// Submits a request, and optionally cancels it.
-fn ask(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
+fn submit(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
     cluster.ask(leader, request);
     if cancels {
         cluster.ask(leader, Request::Cancel { token: TOKEN });
@@ -44,14 +44,14 @@ fn ask(cluster: &mut Cluster, leader: u16, request: Request, cancels: bool) {
 fn a_change_of_members_that_never_got_a_slot_is_rejected() {
     let rejected = vec![Reason::NotLeader { hint: None }];
     for (cancels, expected) in [(false, rejected), (true, vec![])] {
-        let (mut cluster, leader) = led();
+        let (mut cluster, leader) = cluster_with_leader();
         (1..=3).for_each(|other| cluster.cut(leader, other));
         cluster.propose(leader, "x");
         let change = Request::ChangeMembers {
             token: TOKEN,
             changes: vec![MemberChange::AddLearner(member(4))],
         };
-        ask(&mut cluster, leader, change, cancels);
+        submit(&mut cluster, leader, change, cancels);
         assert_eq!(
             rejections(&cluster, leader),
             [],

@@ -53,7 +53,7 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 10);
     for node in others(5, leader) {
-        let committed = cluster.told(node);
+        let committed = cluster.committed(node);
         let commands: Vec<_> = committed
             .iter()
             .filter_map(|(_, command)| command.as_deref())
@@ -78,7 +78,7 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     cluster.propose(middle, "x");
     cluster.run(SECOND / 10);
     for node in 1..=5 {
-        let committed = cluster.told(node);
+        let committed = cluster.committed(node);
         assert_eq!(
             committed.last().and_then(|(_, c)| c.as_deref()),
             Some("x"),
@@ -108,7 +108,7 @@ fn a_node_that_lags_behind_may_take_over() {
         cluster.propose(leader, command);
     }
     cluster.run(SECOND / 10);
-    assert!(cluster.told(lagging).is_empty());
+    assert!(cluster.committed(lagging).is_empty());
     cluster.heal();
     let rest = others(5, lagging);
     for a in &rest {
@@ -125,7 +125,7 @@ fn a_node_that_lags_behind_may_take_over() {
     );
     cluster.propose(lagging, "last");
     cluster.run(SECOND / 10);
-    let committed = cluster.told(lagging);
+    let committed = cluster.committed(lagging);
     let commands: Vec<_> = committed
         .iter()
         .filter_map(|(_, command)| command.as_deref())
@@ -150,7 +150,7 @@ fn a_chain_keeps_its_leader() {
     assert!(highest_round(&cluster, 3) <= round + 1);
     for node in [leader, middle, end] {
         assert_eq!(
-            cluster.told(node).last(),
+            cluster.committed(node).last(),
             Some(&(1, Some("x".into()))),
             "{node}"
         );

@@ -54,7 +54,7 @@ fn a_lone_batch_costs_three_messages_a_peer_and_one_write_a_node() {
         cluster.run(Duration::from_millis(10));
         assert_eq!(cluster.sent.len(), 3 * (usize::from(count) - 1));
         for node in 1..=count {
-            assert_eq!(cluster.told(node).len(), 100);
+            assert_eq!(cluster.committed(node).len(), 100);
             let disk = cluster.stop(node);
             let accepted = |record: &&Record| matches!(record, Record::Accepted { .. });
             assert_eq!(disk.iter().filter(accepted).count(), 1);

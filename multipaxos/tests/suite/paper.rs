@@ -121,7 +121,7 @@ fn a_stable_leader_prepares_once() {
     assert_eq!(count(|m| matches!(m, Message::Prepare { .. })), 2);
     assert_eq!(count(|m| matches!(m, Message::Accept { .. })), 6);
     assert_eq!(count(|m| matches!(m, Message::Accepted { .. })), 6);
-    assert_eq!(cluster.told(3).len(), 3);
+    assert_eq!(cluster.committed(3).len(), 3);
 }
 
 /// MP-01: a gap is filled with a no-op [Lamport01 §3], and new commands follow all recovered slots.
@@ -164,7 +164,7 @@ fn an_old_leader_drops_its_value_in_a_filled_hole() {
     cluster.run(Duration::from_secs(1));
     let expected = [(1, Some("x".into())), (2, None), (3, Some("z".into()))];
     for node in 1..=3 {
-        assert_eq!(cluster.told(node), expected, "node {node}");
+        assert_eq!(cluster.committed(node), expected, "node {node}");
     }
 }
 
@@ -293,12 +293,12 @@ fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
     let (old, new) = (ballot(1, 1), ballot(3, 3));
     cluster.receive(1, 2, accept(old, run(1, old, &["old"]), 0));
     cluster.receive(3, 2, accept(new, run(3, new, &["third"]), 2));
-    assert!(cluster.told(2).is_empty());
+    assert!(cluster.committed(2).is_empty());
     let runs = vec![run(1, new, &["new", "second"])];
     let chosen = Index(2);
     cluster.receive(3, 2, Message::Learn { runs, chosen });
     assert_eq!(
-        cluster.told(2),
+        cluster.committed(2),
         [(1, Some("new".into())), (2, Some("second".into()))]
     );
     cluster.receive(
@@ -309,7 +309,10 @@ fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
             chosen: Index(3),
         },
     );
-    assert_eq!(cluster.told(2).last(), Some(&(3, Some("third".into()))));
+    assert_eq!(
+        cluster.committed(2).last(),
+        Some(&(3, Some("third".into())))
+    );
 }
 
 /// MP-15: a replica that has missed accepts asks for exactly the gap.
@@ -320,7 +323,7 @@ fn a_replica_fetches_exactly_its_missing_entries() {
     cluster.stop(1);
     cluster.receive(1, 2, accept(leader, run(1, leader, &["a"]), 0));
     cluster.receive(1, 2, accept(leader, run(5, leader, &["e", "f"]), 6));
-    assert_eq!(cluster.told(2).len(), 1);
+    assert_eq!(cluster.committed(2).len(), 1);
     cluster.run(Duration::from_millis(70));
     let gap = Message::Fetch {
         after: Index(1),
@@ -340,7 +343,7 @@ fn a_replica_fetches_exactly_its_missing_entries() {
             chosen: Index(6),
         },
     );
-    assert_eq!(cluster.told(2).len(), 6);
+    assert_eq!(cluster.committed(2).len(), 6);
 }
 
 /// MP-09: a leader that was preempted without noticing serves no read.
@@ -400,10 +403,10 @@ fn an_acceptor_never_accepts_below_its_promise() {
         promised: high,
     };
     assert!(responses(&cluster, 2).contains(&&rejected));
-    assert!(cluster.told(2).is_empty());
+    assert!(cluster.committed(2).is_empty());
     // The acceptor also rejects a proposal under a ballot that does not belong to the sender.
     cluster.receive(1, 2, accept(high, run(1, high, &["x"]), 1));
-    assert!(cluster.told(2).is_empty());
+    assert!(cluster.committed(2).is_empty());
 }
 
 /// Each test of a claim fails when the corresponding bug is planted.

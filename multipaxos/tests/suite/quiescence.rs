@@ -12,11 +12,16 @@ use multipaxos::{MultiPaxos, Options, Role};
 
 /// Whether the remaining nodes follow one of them, which knows its whole log as chosen.
 fn serve(state: &State<MultiPaxos>, lost: Option<NodeId>) -> bool {
-    let left = state.nodes().filter(|(id, _)| Some(*id) != lost);
-    let left: Vec<_> = left.map(|(id, it)| (id, it.protocol().status())).collect();
-    left.iter().any(|(leader, status)| {
-        let leads = status.role == Role::Leader && status.chosen == status.last;
-        leads && left.iter().all(|(_, it)| it.leader == Some(*leader))
+    let survivors = state.nodes().filter(|(id, _)| Some(*id) != lost);
+    let survivors: Vec<_> = survivors
+        .map(|(id, replica)| (id, replica.protocol().status()))
+        .collect();
+    survivors.iter().any(|(leader, status)| {
+        let is_leader = status.role == Role::Leader && status.chosen == status.last;
+        is_leader
+            && survivors
+                .iter()
+                .all(|(_, replica)| replica.leader == Some(*leader))
     })
 }
 
@@ -24,9 +29,9 @@ fn all_are_quiescent(state: &State<MultiPaxos>) -> bool {
     state.nodes().all(|(_, node)| node.protocol().is_resting())
 }
 
-/// Explores from the state in which `begins` holds and node 1 leads, with up to `reports` reports
-/// of an unreachable node.
-fn explore(begins: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
+/// Explores from the state in which `precondition` holds and node 1 leads, with up to `reports`
+/// reports of an unreachable node.
+fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("distinct nodes");
     let bounds = Bounds {
         alarms: 1,
@@ -41,7 +46,7 @@ fn explore(begins: fn(&State<MultiPaxos>) -> bool, reports: u8) -> Exploration {
         .expect("the options fit")
         .ask(NodeId(1), propose)
         .prepare(|node| node.may_rest(0))
-        .begin_when(begins)
+        .begin_when(precondition)
         .reports(reports)
         .remember(|event| matches!(event, Event::Committed(run) if run.iter().any(|it| it == b"x")))
         .after_loss("who lost its leader can elect", |state, lost| {

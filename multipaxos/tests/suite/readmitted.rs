@@ -34,11 +34,15 @@ fn entry(slot: u64, members: Option<Membership>) -> Run {
         kind,
         ..Place::default()
     };
-    Run::single(place, &members.map_or_else(Vec::new, |it| it.to_entry()))
+    Run::single(
+        place,
+        &members.map_or_else(Vec::new, |membership| membership.to_entry()),
+    )
 }
 
-/// The slots after `known` up to `chosen` of a group whose node 3 was its only voter, and lost its disk.
-fn learn(cluster: &mut Cluster, known: u64, chosen: u64) {
+/// The slots after `known_chosen` up to `chosen` of a group whose node 3 was its only voter, and
+/// lost its disk.
+fn learn(cluster: &mut Cluster, known_chosen: u64, chosen: u64) {
     let new = Member {
         disk: DISK,
         ..member(3)
@@ -55,10 +59,10 @@ fn learn(cluster: &mut Cluster, known: u64, chosen: u64) {
     let change = |slot| {
         changes
             .iter()
-            .find(|(at, _)| *at == slot)
-            .map(|(_, it)| it.clone())
+            .find(|(change_slot, _)| *change_slot == slot)
+            .map(|(_, membership)| membership.clone())
     };
-    let runs = (known + 1..=chosen)
+    let runs = (known_chosen + 1..=chosen)
         .map(|slot| entry(slot, change(slot)))
         .collect();
     let chosen = Index(chosen);
@@ -76,8 +80,11 @@ fn three(disk: OwnDisk, chosen: u64) -> Cluster {
     cluster
 }
 
-fn has_sent(cluster: &Cluster, wanted: fn(&Message) -> bool) -> bool {
-    cluster.sent.iter().any(|(_, _, message)| wanted(message))
+fn has_sent(cluster: &Cluster, predicate: fn(&Message) -> bool) -> bool {
+    cluster
+        .sent
+        .iter()
+        .any(|(_, _, message)| predicate(message))
 }
 
 #[test]
@@ -133,8 +140,8 @@ fn a_new_disk_promises_once_it_knows_its_admission() {
 /// Any other leader would count the response for the lost disk, which may have promised a higher ballot.
 #[test]
 fn a_new_disk_responds_only_to_a_leader_that_knows_its_admission() {
-    let responses = |(own, leaders)| {
-        let mut cluster = three(OwnDisk::replacement(DISK), own);
+    let responses = |(own_chosen, leaders)| {
+        let mut cluster = three(OwnDisk::replacement(DISK), own_chosen);
         let (ballot, run, chosen) = (BALLOT, entry(leaders + 1, None), Index(leaders));
         cluster.receive(
             1,
@@ -195,7 +202,7 @@ fn a_new_disk_does_not_forget_its_admission_in_a_crash() {
 /// for the membership.
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
-    let takes = |disk, index| {
+    let accepts_snapshot = |disk, index| {
         let mut cluster = three(disk, 3);
         let manifest = Manifest {
             id: SnapshotId(1),
@@ -208,8 +215,11 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
         cluster.ask(3, Request::SnapshotTaken(Box::new(manifest)));
         cluster.protocol(3).snapshot().is_some()
     };
-    assert!(!takes(OwnDisk::replacement(DISK), 2) && takes(OwnDisk::replacement(DISK), 3));
-    assert!(takes(OwnDisk::initial(DISK), 2));
+    assert!(
+        !accepts_snapshot(OwnDisk::replacement(DISK), 2)
+            && accepts_snapshot(OwnDisk::replacement(DISK), 3)
+    );
+    assert!(accepts_snapshot(OwnDisk::initial(DISK), 2));
 }
 
 #[test]
@@ -242,13 +252,14 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     cluster.stop(1);
     cluster.start(3, Vec::new());
     change(&mut cluster, 2, vec![MemberChange::AddLearner(member(3))]);
-    assert_eq!(cluster.told(3), cluster.told(2));
+    assert_eq!(cluster.committed(3), cluster.committed(2));
     // A node with a responsive leader sends no heartbeats to a removed node that is still running.
     cluster.sent.clear();
     for node in [2, 3] {
         cluster.receive(9, node, Message::Heartbeat { round: 1 });
     }
     cluster.run(SECOND);
-    let asks = |sent: &(_, u16, _)| sent.1 == 9 && matches!(sent.2, Message::Heartbeat { .. });
-    assert!(!cluster.sent.iter().any(asks));
+    let is_heartbeat =
+        |sent: &(_, u16, _)| sent.1 == 9 && matches!(sent.2, Message::Heartbeat { .. });
+    assert!(!cluster.sent.iter().any(is_heartbeat));
 }

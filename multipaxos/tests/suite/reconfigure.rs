@@ -48,7 +48,7 @@ fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
 }
 
 fn commands(cluster: &Cluster, node: u16) -> Vec<String> {
-    let committed = cluster.told(node).into_iter();
+    let committed = cluster.committed(node).into_iter();
     committed.filter_map(|(_, command)| command).collect()
 }
 
@@ -218,7 +218,7 @@ fn the_log_continues_and_members_carry_their_context() {
     cluster.run(SECOND / 5);
     for node in 1..=3 {
         let slots: Vec<u64> = cluster
-            .told(node)
+            .committed(node)
             .iter()
             .map(|committed| committed.0)
             .collect();

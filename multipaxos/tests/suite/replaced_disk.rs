@@ -69,12 +69,15 @@ fn a_new_disk_is_asked_for_its_own_promise() {
     change(&mut cluster, voters.to_vec());
     assert_eq!(cluster.leaders(), [leader]);
     assert_eq!(cluster.status(leader).voters.len(), 4);
-    let asked = cluster.sent[before..].iter().filter_map(|sent| match sent {
+    let recipients = cluster.sent[before..].iter().filter_map(|sent| match sent {
         (from, to, Message::Prepare { .. }) if *from == leader => Some(*to),
         _ => None,
     });
-    let asked: Vec<u16> = asked.collect();
-    assert!(asked.contains(&replaced) && asked.contains(&4), "{asked:?}");
+    let recipients: Vec<u16> = recipients.collect();
+    assert!(
+        recipients.contains(&replaced) && recipients.contains(&4),
+        "{recipients:?}"
+    );
 }
 
 /// The membership changes that the leader at `node` rejected.
@@ -100,7 +103,7 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     cluster.run(200 * MILLISECOND);
     assert_eq!(cluster.leaders(), [1]);
 
-    let behind = cluster.stop(2);
+    let stale_disk = cluster.stop(2);
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
@@ -109,17 +112,17 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     for node in [2, 3] {
         cluster.slow_down(1, node, 2_000);
     }
-    cluster.start(2, behind);
+    cluster.start(2, stale_disk);
     cluster.run(120 * MILLISECOND);
     cluster.stop(3);
 
     // Retry after transient rejections, as `Management::readmit` does.
     let admits = |cluster: &Cluster| {
-        let mut told = cluster.events(1).filter_map(|event| match event {
+        let mut memberships = cluster.events(1).filter_map(|event| match event {
             Event::MembersChanged { members, .. } => Some(members),
             _ => None,
         });
-        told.any(|members| members.learners.iter().any(|m| m.node == NodeId(3)))
+        memberships.any(|members| members.learners.iter().any(|m| m.node == NodeId(3)))
     };
     change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(3))]);
     let mut rounds = 0;
@@ -132,17 +135,17 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     cluster.start(3, Vec::new());
     cluster.stop(1);
     cluster.run(2_000 * MILLISECOND);
-    let held = cluster.told(1);
-    for (slot, command) in cluster.told(2).into_iter().chain(cluster.told(3)) {
-        let same = held.iter().find(|(at, _)| *at == slot);
+    let committed = cluster.committed(1);
+    for (slot, command) in cluster.committed(2).into_iter().chain(cluster.committed(3)) {
+        let same = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            same.is_none_or(|(_, known)| *known == command),
+            same.is_none_or(|(_, existing)| *existing == command),
             "another command in slot {slot}"
         );
     }
     let rejected = rejections(&cluster, 1);
-    let lacks = Reason::TooFarBehind { node: NodeId(2) };
-    assert!(rejected.contains(&lacks), "{rejected:?}");
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(2) };
+    assert!(rejected.contains(&too_far_behind), "{rejected:?}");
 }
 
 /// A candidate was away while node 3 was removed, added with another disk, and promoted. It has the
@@ -169,16 +172,16 @@ fn a_candidate_that_learns_of_other_members_asks_them_again() {
     };
     cluster.receive(3, 1, promise(Index::ZERO, Vec::new()));
 
-    let without = members(&[1, 2, 4, 5]);
-    let learns = Membership {
+    let without_third = members(&[1, 2, 4, 5]);
+    let with_learner = Membership {
         learners: vec![member(3)],
-        ..without.clone()
+        ..without_third.clone()
     };
     let all = members(&[1, 2, 3, 4, 5]);
     let log = vec![
-        entry(1, &without),
+        entry(1, &without_third),
         noop(2),
-        entry(3, &learns),
+        entry(3, &with_learner),
         noop(4),
         entry(5, &all),
         noop(6),
@@ -274,7 +277,7 @@ fn a_lost_disk_is_replaced_while_another_initial_member_is_down() {
 /// again, and is blank; with node 5 they would be a quorum of the five.
 fn with_two_disks_lost() -> Cluster {
     let mut cluster = grown();
-    let behind = cluster.stop(3);
+    let stale_disk = cluster.stop(3);
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
@@ -283,7 +286,7 @@ fn with_two_disks_lost() -> Cluster {
     for from in [1, 2] {
         cluster.slow_down(from, 3, 10_000);
     }
-    cluster.start(3, behind);
+    cluster.start(3, stale_disk);
     cluster.run(200 * MILLISECOND);
     for node in [4, 5] {
         cluster.stop(node);
@@ -294,20 +297,29 @@ fn with_two_disks_lost() -> Cluster {
     add(&mut cluster, 1, 4);
     cluster.run(500 * MILLISECOND);
     assert_eq!(rejections(&cluster, 1), []);
-    let (known, chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
-    assert!(known.0 + 50 < chosen.0, "3 has caught up: {known}");
+    let (node_chosen, chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
+    assert!(
+        node_chosen.0 + 50 < chosen.0,
+        "3 has caught up: {node_chosen}"
+    );
     cluster
 }
 
 #[test]
 fn a_snapshot_does_not_admit_a_blank_disk() {
     let mut cluster = with_two_disks_lost();
-    let lacks = Reason::TooFarBehind { node: NodeId(3) };
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     add(&mut cluster, 1, 5);
-    assert_eq!(rejections(&cluster, 1), std::slice::from_ref(&lacks));
+    assert_eq!(
+        rejections(&cluster, 1),
+        std::slice::from_ref(&too_far_behind)
+    );
     take_snapshot(&mut cluster, 1);
     add(&mut cluster, 1, 5);
-    assert_eq!(rejections(&cluster, 1), [lacks.clone(), lacks]);
+    assert_eq!(
+        rejections(&cluster, 1),
+        [too_far_behind.clone(), too_far_behind]
+    );
 }
 
 /// The leader's snapshot does not record that there were five voters.
@@ -321,8 +333,8 @@ fn a_leader_that_starts_from_a_snapshot_admits_no_third_unsafe_voter() {
     cluster.run(2_000 * MILLISECOND);
     lead(&mut cluster, 1);
     add(&mut cluster, 1, 5);
-    let lacks = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(rejections(&cluster, 1), [lacks]);
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
+    assert_eq!(rejections(&cluster, 1), [too_far_behind]);
 }
 
 /// Node 4 is partitioned while node 3 returns with a blank disk, and then learns of all changes
@@ -341,8 +353,8 @@ fn a_leader_trusts_no_report_of_a_lost_disk() {
     cluster.stop(2);
     remove(&mut cluster, 4, 2);
     add(&mut cluster, 4, 2);
-    let lacks = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(rejections(&cluster, 4), [lacks]);
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
+    assert_eq!(rejections(&cluster, 4), [too_far_behind]);
 }
 
 /// Nodes 1, 3 and 4 are the voters, and node 4 goes down. Node 6 then replaces node 3, whose disk
@@ -357,7 +369,7 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
         cluster.stop(node);
         remove(&mut cluster, 1, node);
     }
-    let behind = cluster.stop(4);
+    let stale_disk = cluster.stop(4);
     for _ in 0..5 {
         cluster.propose(1, "acknowledged");
         cluster.run(5 * MILLISECOND);
@@ -385,17 +397,17 @@ fn a_leader_that_starts_from_a_snapshot_knows_who_has_voted_before() {
     if rejected.is_empty() {
         cluster.start(3, Vec::new());
     }
-    cluster.start(4, behind);
+    cluster.start(4, stale_disk);
     cluster.run(2_000 * MILLISECOND);
     for leader in cluster.leaders() {
         cluster.propose(leader, "another");
         cluster.run(500 * MILLISECOND);
     }
-    let held = cluster.told(1);
-    for (slot, command) in cluster.told(4) {
-        let same = held.iter().find(|(at, _)| *at == slot);
+    let committed = cluster.committed(1);
+    for (slot, command) in cluster.committed(4) {
+        let same = committed.iter().find(|(index, _)| *index == slot);
         assert!(
-            same.is_none_or(|(_, known)| *known == command),
+            same.is_none_or(|(_, existing)| *existing == command),
             "another command in slot {slot}"
         );
     }
@@ -456,12 +468,15 @@ fn a_leader_without_the_history_of_members_assumes_a_group_of_all_that_could_mis
     cluster.stop(3);
     lead_without_history(&mut cluster);
     add(&mut cluster, 1, 5);
-    let lacks = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(rejections(&cluster, 1), std::slice::from_ref(&lacks));
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
+    assert_eq!(
+        rejections(&cluster, 1),
+        std::slice::from_ref(&too_far_behind)
+    );
     // A change that adds no node is not affected.
     let address = MemberChange::SetContext(NodeId(2), "elsewhere".into());
     change(&mut cluster, 1, vec![address]);
-    assert_eq!(rejections(&cluster, 1), [lacks]);
+    assert_eq!(rejections(&cluster, 1), [too_far_behind]);
 }
 
 /// The stopped voter and the new node are two of four, and both phases need three.

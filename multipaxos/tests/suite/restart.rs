@@ -44,7 +44,7 @@ fn applied(records: Vec<Record>) -> Vec<String> {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.stop(3);
     cluster.start(3, records);
-    let committed = cluster.told(3).into_iter();
+    let committed = cluster.committed(3).into_iter();
     committed.filter_map(|(_, command)| command).collect()
 }
 
@@ -105,7 +105,7 @@ fn a_log_is_shortened_and_loses_nothing() {
     cluster.run(second);
     cluster.heal();
     cluster.run(second);
-    let before = cluster.told(third);
+    let before = cluster.committed(third);
     let manifest = Manifest {
         id: SnapshotId(1),
         index: Index(before[0].0),
@@ -119,7 +119,7 @@ fn a_log_is_shortened_and_loses_nothing() {
         let disk = cluster.stop(third);
         cluster.start(third, disk.clone());
         cluster.input(third, Input::Reclaim(Lsn(disk.len() as u64 + 1)));
-        let committed = cluster.told(third);
+        let committed = cluster.committed(third);
         assert_eq!(committed.last(), before.last());
     }
 }

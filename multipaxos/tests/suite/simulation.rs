@@ -33,10 +33,10 @@ pub(crate) fn enable_churn(options: &mut multipaxos::Options) {
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
-fn operated(options: &mut multipaxos::Options, may_rest: bool) {
+fn operated(options: &mut multipaxos::Options, may_quiesce: bool) {
     // Each change costs α no-ops.
     options.alpha = 2 + options.alpha % 30;
-    if may_rest {
+    if may_quiesce {
         // The shortest interval that is drawn, because a round must exceed the round-trip time.
         options.heartbeat = Duration::from_millis(20);
     }
@@ -57,8 +57,8 @@ fn nodes_may_be_replaced_under_faults() {
 /// Under their old IDs, with boot numbers that restart.
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
-    let adjust = |options: &mut multipaxos::Options, may_rest| {
-        operated(options, may_rest);
+    let adjust = |options: &mut multipaxos::Options, may_quiesce| {
+        operated(options, may_quiesce);
         // The group needs the votes of all others meanwhile.
         (options.unrest.every, options.learners) = (0, 0);
         (options.phase1, options.phase2) = (None, None);
@@ -152,9 +152,9 @@ mod planted {
                     enable_churn(options);
                 }
             };
-            let found = first_violation::<MultiPaxos>(0..seeds, &Settings::default(), &plant);
-            println!("{fault:?}: {found:?}");
-            assert!(found.is_some(), "{fault:?} survived {seeds} seeds");
+            let violation = first_violation::<MultiPaxos>(0..seeds, &Settings::default(), &plant);
+            println!("{fault:?}: {violation:?}");
+            assert!(violation.is_some(), "{fault:?} survived {seeds} seeds");
         }
     }
 }

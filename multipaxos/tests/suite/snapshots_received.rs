@@ -33,7 +33,7 @@ impl SnapshotKeeper for Disk {
         chunks.ok_or_else(|| format!("snapshot {} is gone", manifest.id.0))
     }
     fn rests_on(&self, id: SnapshotId) {
-        self.lock().0.retain(|kept| *kept >= id);
+        self.lock().0.retain(|stored| *stored >= id);
     }
 }
 
@@ -74,9 +74,9 @@ async fn both_are_restored(placement: Placement) {
     let parts = runtime::parts::<MultiPaxos>(3, &protocol, &options);
     let parts = parts.into_iter().next().expect("three nodes");
     let (disk, reports) = (Disk::default(), SnapshotReports::default());
-    let both = [SnapshotId(1), SnapshotId(2)];
-    disk.lock().0.extend(both);
-    for id in both {
+    let both_ids = [SnapshotId(1), SnapshotId(2)];
+    disk.lock().0.extend(both_ids);
+    for id in both_ids {
         let manifest = Manifest {
             id,
             index: Index(id.0 as u64 * 10),
@@ -104,7 +104,7 @@ async fn both_are_restored(placement: Placement) {
         assert!(Instant::now() < until, "{:?}", disk.lock());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(*disk.lock(), (vec![both[1]], both.to_vec()));
+    assert_eq!(*disk.lock(), (vec![both_ids[1]], both_ids.to_vec()));
     node.shutdown().await.expect("it has not failed");
 }
 

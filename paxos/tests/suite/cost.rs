@@ -127,11 +127,11 @@ fn livelock_is_shown_and_cured() {
     let mut before = 0;
     for proposers in [2, 3, 5, 7] {
         let (stuck, attempts) = undecided(Backoff::None, proposers);
-        let (cured, few) = undecided(exponential, proposers);
+        let (undecided_count, backoff_messages) = undecided(exponential, proposers);
         println!(
-            "{proposers} proposers: {stuck} of 60 undecided after {attempts:.1} attempts; with back-off {cured} after {few:.1}"
+            "{proposers} proposers: {stuck} of 60 undecided after {attempts:.1} attempts; with back-off {undecided_count} after {backoff_messages:.1}"
         );
-        assert_eq!(cured, 0);
+        assert_eq!(undecided_count, 0);
         assert!(stuck >= before, "more proposers must not help");
         before = stuck;
     }

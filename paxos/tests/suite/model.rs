@@ -31,7 +31,7 @@ fn read(token: u64) -> Request {
 
 /// Asks no more members than a quorum needs and abandons a ballot at the first rejection: the same
 /// decisions in the fewest messages, so that rounds and crashes fit into the bounds.
-fn frugal() -> Options {
+fn small_state_options() -> Options {
     Options {
         thrifty: true,
         give_up: GiveUp::FirstReject,
@@ -82,8 +82,8 @@ fn two_proposers_agree_through_a_crash_and_a_third_round() {
         alarms: 1,
         ..Bounds::default()
     };
-    let found = explore(&frugal(), bounds, &duel());
-    found.assert_complete("two proposers, one crash, one timer", 100_000, &[]);
+    let report = explore(&small_state_options(), bounds, &duel());
+    report.assert_complete("two proposers, one crash, one timer", 100_000, &[]);
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn two_proposers_agree_although_messages_repeat_and_a_node_crashes() {
         repeats: 1,
         ..Bounds::default()
     };
-    let found = explore(&frugal(), bounds, &duel());
-    found.assert_complete("two proposers, one crash, one repeat", 10_000, &[]);
+    let report = explore(&small_state_options(), bounds, &duel());
+    report.assert_complete("two proposers, one crash, one repeat", 10_000, &[]);
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn a_proposer_that_comes_back_agrees_with_itself() {
         vec![propose(1, "x"), propose(2, "y")],
         vec![propose(3, "z")],
     ];
-    let found = explore(&frugal(), bounds, &requests);
-    found.assert_complete("a proposer that comes back", 20_000, &[]);
+    let report = explore(&small_state_options(), bounds, &requests);
+    report.assert_complete("a proposer that comes back", 20_000, &[]);
 }
 
 #[test]
@@ -118,8 +118,8 @@ fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
         reclaims: 1,
         ..Bounds::default()
     };
-    let found = explore(&frugal(), bounds, &duel());
-    found.assert_complete("two proposers, one crash, one log rewritten", 10_000, &[]);
+    let report = explore(&small_state_options(), bounds, &duel());
+    report.assert_complete("two proposers, one crash, one log rewritten", 10_000, &[]);
 }
 
 /// A single node whose log is rewritten one register at a time. Between two steps of a pass,
@@ -144,7 +144,7 @@ fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
     };
     let options = Options {
         reclaim_step: 1,
-        ..frugal()
+        ..small_state_options()
     };
     let bounds = Bounds {
         crashes: 1,
@@ -153,7 +153,7 @@ fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
     };
     let members = Members::new([NodeId(1)]).expect("one node is a cluster");
     let world = World::<Paxos>::new(&options, &members, bounds).expect("the options fit");
-    let found = [
+    let report = [
         request(1, "b", "x"),
         request(2, "a", "x"),
         request(3, "a", "y"),
@@ -161,7 +161,7 @@ fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
     .into_iter()
     .fold(world, |world, request| world.ask(NodeId(1), request))
     .explore();
-    found.assert_complete("one node, one crash, two steps of a pass", 100, &[]);
+    report.assert_complete("one node, one crash, two steps of a pass", 100, &[]);
 }
 
 #[test]
@@ -172,8 +172,8 @@ fn a_read_beside_a_proposal_returns_only_a_chosen_value() {
         ..Bounds::default()
     };
     let requests = [vec![propose(1, "x")], vec![], vec![read(2)]];
-    let found = explore(&frugal(), bounds, &requests);
-    found.assert_complete("a read beside a proposal", 20_000, &["y is chosen"]);
+    let report = explore(&small_state_options(), bounds, &requests);
+    report.assert_complete("a read beside a proposal", 20_000, &["y is chosen"]);
 }
 
 /// Each planted bug violates one rule of the paper, and the checker must find it. Run by
@@ -184,14 +184,19 @@ mod planted {
     use paxos::PlantedBug;
 
     #[track_caller]
-    fn finds(fault: PlantedBug, options: Options, bounds: Bounds, requests: &[Vec<Request>]) {
+    fn assert_bug_found(
+        fault: PlantedBug,
+        options: Options,
+        bounds: Bounds,
+        requests: &[Vec<Request>],
+    ) {
         let options = Options {
             fault: Some(fault),
             ..options
         };
-        let found = explore(&options, bounds, requests);
-        eprintln!("{fault:?}: {found}");
-        assert!(found.counterexample.is_some(), "{fault:?}: {found}");
+        let report = explore(&options, bounds, requests);
+        eprintln!("{fault:?}: {report}");
+        assert!(report.counterexample.is_some(), "{fault:?}: {report}");
     }
 
     const CRASH: Bounds = Bounds {
@@ -211,17 +216,32 @@ mod planted {
 
     #[test]
     fn a_promise_before_the_disk_is_found() {
-        finds(PlantedBug::PromiseBeforeDisk, frugal(), CRASH, &duel());
+        assert_bug_found(
+            PlantedBug::PromiseBeforeDisk,
+            small_state_options(),
+            CRASH,
+            &duel(),
+        );
     }
 
     #[test]
     fn an_acceptance_before_the_disk_is_found() {
-        finds(PlantedBug::AcceptedBeforeDisk, frugal(), CRASH, &duel());
+        assert_bug_found(
+            PlantedBug::AcceptedBeforeDisk,
+            small_state_options(),
+            CRASH,
+            &duel(),
+        );
     }
 
     #[test]
     fn an_invalid_early_send_is_found() {
-        finds(PlantedBug::WrongEarly, frugal(), CRASH, &duel());
+        assert_bug_found(
+            PlantedBug::WrongEarly,
+            small_state_options(),
+            CRASH,
+            &duel(),
+        );
     }
 
     #[test]
@@ -230,32 +250,42 @@ mod planted {
         // Not thrifty: the others' promises have to suffice while this disk is slow.
         let options = Options {
             thrifty: false,
-            ..frugal()
+            ..small_state_options()
         };
-        finds(PlantedBug::BallotReused, options, CRASH, &requests);
+        assert_bug_found(PlantedBug::BallotReused, options, CRASH, &requests);
     }
 
     #[test]
     fn acceptances_of_several_ballots_counted_together_are_found() {
-        finds(PlantedBug::LearnerMixesBallots, frugal(), ALARM, &duel());
+        assert_bug_found(
+            PlantedBug::LearnerMixesBallots,
+            small_state_options(),
+            ALARM,
+            &duel(),
+        );
     }
 
     #[test]
     fn the_value_of_the_wrong_promise_is_found() {
-        finds(PlantedBug::WrongPromiseValue, frugal(), ALARM, &duel());
+        assert_bug_found(
+            PlantedBug::WrongPromiseValue,
+            small_state_options(),
+            ALARM,
+            &duel(),
+        );
     }
 
     #[test]
     fn a_promise_not_raised_by_accepting_is_found() {
         let options = Options {
             thrifty: false,
-            ..frugal()
+            ..small_state_options()
         };
         let bounds = Bounds {
             crashes: 0,
             ..CRASH
         };
-        finds(
+        assert_bug_found(
             PlantedBug::AcceptDoesNotRaisePromise,
             options,
             bounds,
@@ -270,6 +300,11 @@ mod planted {
             crashes: 0,
             ..CRASH
         };
-        finds(PlantedBug::ReadUnchosen, frugal(), bounds, &requests);
+        assert_bug_found(
+            PlantedBug::ReadUnchosen,
+            small_state_options(),
+            bounds,
+            &requests,
+        );
     }
 }

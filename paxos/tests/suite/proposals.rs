@@ -12,55 +12,58 @@ use std::time::Duration;
 /// A rejection carries the ballot to outrank, so one loss suffices to catch up.
 #[test]
 fn a_rejected_proposer_outranks_immediately() {
-    let mut c = cluster(3);
+    let mut cluster = cluster(3);
     for node in [2, 3] {
         let from = if node == 2 { 3 } else { 2 };
-        c.invent(from, node, prepare(40, from));
+        cluster.invent(from, node, prepare(40, from));
     }
-    c.network.clear();
-    let token = c.propose(1, "x");
-    c.settle();
-    assert!(c.fire(1, Timer::Retry));
-    c.settle();
-    assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
-    assert_eq!(consensus_core::Protocol::status(&c[1].protocol).rounds, 2);
+    cluster.network.clear();
+    let token = cluster.propose(1, "x");
+    cluster.settle();
+    assert!(cluster.fire(1, Timer::Retry));
+    cluster.settle();
+    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert_eq!(
+        consensus_core::Protocol::status(&cluster[1].protocol).rounds,
+        2
+    );
 }
 
 /// Lost messages are sent again, and repeats of everything do no harm [Lamport01 §2.1: messages can
 /// be duplicated and lost].
 #[test]
 fn a_lossy_network_only_delays() {
-    let mut c = cluster(3);
-    let token = c.propose(1, "x");
-    c.network.clear();
-    assert!(c.fire(1, Timer::Resend));
-    c.deliver(1, 2, "Prepare");
-    c.lose(2, 1, "Promise");
-    assert!(c.fire(1, Timer::Resend));
-    let repeated = c.deliver(1, 2, "Prepare");
-    c.receive(1, 2, repeated);
-    c.deliver(2, 1, "Promise");
-    c.lose(1, 2, "Accept");
-    assert!(c.fire(1, Timer::Resend));
-    let repeated = c.deliver(1, 2, "Accept");
-    c.receive(1, 2, repeated);
-    c.lose(2, 1, "Accepted");
-    assert!(c.fire(1, Timer::Resend));
-    c.settle();
-    assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
-    assert!(c[1].timers.is_empty(), "nothing is left to wait for");
+    let mut cluster = cluster(3);
+    let token = cluster.propose(1, "x");
+    cluster.network.clear();
+    assert!(cluster.fire(1, Timer::Resend));
+    cluster.deliver(1, 2, "Prepare");
+    cluster.lose(2, 1, "Promise");
+    assert!(cluster.fire(1, Timer::Resend));
+    let repeated = cluster.deliver(1, 2, "Prepare");
+    cluster.receive(1, 2, repeated);
+    cluster.deliver(2, 1, "Promise");
+    cluster.lose(1, 2, "Accept");
+    assert!(cluster.fire(1, Timer::Resend));
+    let repeated = cluster.deliver(1, 2, "Accept");
+    cluster.receive(1, 2, repeated);
+    cluster.lose(2, 1, "Accepted");
+    assert!(cluster.fire(1, Timer::Resend));
+    cluster.settle();
+    assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
+    assert!(cluster[1].timers.is_empty(), "nothing is left to wait for");
 }
 
 /// How often node 1 retransmits within ten seconds without a response.
-fn repeats(c: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
+fn repeats(cluster: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
     let (mut waited, mut repeats) = (Duration::ZERO, 0);
     loop {
-        let after = c[1].timers.values().next();
+        let after = cluster[1].timers.values().next();
         waited += *after.expect("it waits for responses").start();
         if waited > Duration::from_secs(10) {
             return repeats;
         }
-        assert!(c.fire(1, timer));
+        assert!(cluster.fire(1, timer));
         repeats += 1;
     }
 }
@@ -68,56 +71,56 @@ fn repeats(c: &mut Cluster, timer: fn(u64) -> Timer) -> u32 {
 /// 1 MiB takes a second on a link of 8 Mbit/s, and copies of it would keep the link busy.
 #[test]
 fn a_long_value_is_seldom_asked_for_or_sent_again() {
-    let mut c = cluster(3);
+    let mut cluster = cluster(3);
     let value = "x".repeat(1 << 20);
-    let token = c.propose(1, &value);
-    c.deliver(1, 2, "Prepare");
-    c.deliver(2, 1, "Promise");
-    assert_eq!(repeats(&mut c, Timer::Resend), 3);
-    c.settle();
-    assert!(c.chosen(1, token) == Some(value.as_bytes()));
-    c.read(1);
-    assert_eq!(repeats(&mut c, Timer::Ask), 3);
+    let token = cluster.propose(1, &value);
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    assert_eq!(repeats(&mut cluster, Timer::Resend), 3);
+    cluster.settle();
+    assert!(cluster.chosen(1, token) == Some(value.as_bytes()));
+    cluster.read(1);
+    assert_eq!(repeats(&mut cluster, Timer::Ask), 3);
 }
 
 /// The messages in flight are lost with the connection, and a long value would be retransmitted
 /// late.
 #[test]
 fn a_long_proposal_that_needs_a_lost_node_restarts() {
-    let mut c = cluster(3);
-    let token = c.propose(1, &"x".repeat(1 << 20));
-    c.deliver(1, 2, "Prepare");
-    c.deliver(2, 1, "Promise");
-    c.input(1, Input::Unreachable(NodeId(3)));
-    assert!(!c.has(1, 2, "Prepare"), "node 2 may accept it yet");
-    c.input(1, Input::Unreachable(NodeId(2)));
-    c.network.clear();
-    assert_eq!(repeats(&mut c, Timer::Resend), 100);
-    c.deliver(1, 2, "Prepare");
-    c.deliver(2, 1, "Promise");
-    assert_eq!(repeats(&mut c, Timer::Resend), 3, "the value is long");
-    c.settle();
-    assert!(c.chosen(1, token).is_some());
+    let mut cluster = cluster(3);
+    let token = cluster.propose(1, &"x".repeat(1 << 20));
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    cluster.input(1, Input::Unreachable(NodeId(3)));
+    assert!(!cluster.has(1, 2, "Prepare"), "node 2 may accept it yet");
+    cluster.input(1, Input::Unreachable(NodeId(2)));
+    cluster.network.clear();
+    assert_eq!(repeats(&mut cluster, Timer::Resend), 100);
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    assert_eq!(repeats(&mut cluster, Timer::Resend), 3, "the value is long");
+    cluster.settle();
+    assert!(cluster.chosen(1, token).is_some());
 }
 
 /// Attempts are unbounded unless a limit is configured.
 #[test]
 fn a_bounded_proposer_gives_up_as_undecided() {
-    let mut c = with(
+    let mut cluster = with(
         3,
         Options {
             attempts: Some(3),
             ..Options::default()
         },
     );
-    let token = c.propose(1, "x");
+    let token = cluster.propose(1, "x");
     for _ in 0..2 {
-        assert!(c.fire(1, Timer::Resend));
-        assert_eq!(c.told(1, token), None);
+        assert!(cluster.fire(1, Timer::Resend));
+        assert_eq!(cluster.told(1, token), None);
     }
-    assert!(c.fire(1, Timer::Resend));
-    assert_eq!(c.told(1, token), Some(&Event::Undecided { token }));
-    assert!(c[1].timers.is_empty());
+    assert!(cluster.fire(1, Timer::Resend));
+    assert_eq!(cluster.told(1, token), Some(&Event::Undecided { token }));
+    assert!(cluster[1].timers.is_empty());
 }
 
 /// Recovery from any prefix of a log is a legal state: promise and acceptance are one record.
@@ -157,26 +160,26 @@ fn every_prefix_of_a_log_is_a_legal_state() {
 /// Proposals for one instance at one node share one proposal; each gets a response.
 #[test]
 fn proposals_of_one_node_share_a_ballot() {
-    let mut c = cluster(3);
-    let tokens = [c.propose(1, "x"), c.propose(1, "y")];
-    c.settle();
-    assert_eq!(c.sent.len(), 5 * 2);
+    let mut cluster = cluster(3);
+    let tokens = [cluster.propose(1, "x"), cluster.propose(1, "y")];
+    cluster.settle();
+    assert_eq!(cluster.sent.len(), 5 * 2);
     for token in tokens {
-        assert_eq!(c.chosen(1, token), Some(&b"x"[..]));
+        assert_eq!(cluster.chosen(1, token), Some(&b"x"[..]));
     }
 }
 
 /// A cancelled proposal gets no response, and leaves no state behind.
 #[test]
 fn a_cancelled_proposal_gets_no_response() {
-    let mut c = cluster(3);
-    let token = c.propose(1, "x");
-    c.input(1, Input::Request(Request::Cancel { token }));
-    c.settle();
-    assert_eq!(c.told(1, token), None);
-    assert!(c[1].timers.is_empty());
+    let mut cluster = cluster(3);
+    let token = cluster.propose(1, "x");
+    cluster.input(1, Input::Request(Request::Cancel { token }));
+    cluster.settle();
+    assert_eq!(cluster.told(1, token), None);
+    assert!(cluster[1].timers.is_empty());
     assert_eq!(
-        consensus_core::Protocol::status(&c[1].protocol).proposals,
+        consensus_core::Protocol::status(&cluster[1].protocol).proposals,
         0
     );
 }
@@ -184,35 +187,35 @@ fn a_cancelled_proposal_gets_no_response() {
 /// The number of concurrent proposals is bounded, and version zero is invalid.
 #[test]
 fn too_many_proposals_and_version_zero_are_rejected() {
-    let mut c = with(
+    let mut cluster = with(
         3,
         Options {
             running_max: 1,
             ..Options::default()
         },
     );
-    c.propose(1, "x");
+    cluster.propose(1, "x");
     let reject = |reason| move |token| Event::Rejected { token, reason };
-    let token = c.read(1);
-    assert_eq!(c.told(1, token), Some(&reject(Reason::Busy)(token)));
-    let token = c.propose_version(1, 0, "x");
+    let token = cluster.read(1);
+    assert_eq!(cluster.told(1, token), Some(&reject(Reason::Busy)(token)));
+    let token = cluster.propose_version(1, 0, "x");
     let expected = reject(Reason::NoSuchVersion)(token);
-    assert_eq!(c.told(1, token), Some(&expected));
+    assert_eq!(cluster.told(1, token), Some(&expected));
 }
 
 /// Learners other than the proposer report the choice once each.
 #[test]
 fn learners_are_told_once() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.settle();
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle();
     let repeat = Message::Chosen {
         instance: instance(1),
         ballot: ballot(1, 1),
         value: Some(bytes("x")),
     };
-    c.receive(1, 2, repeat);
-    let told = Event::Chosen {
+    cluster.receive(1, 2, repeat);
+    let expected = Event::Chosen {
         token: None,
         instance: Instance {
             key: bytes("k"),
@@ -221,6 +224,6 @@ fn learners_are_told_once() {
         value: bytes("x"),
     };
     for node in [2, 3] {
-        assert_eq!(c[node].events, std::slice::from_ref(&told));
+        assert_eq!(cluster[node].events, std::slice::from_ref(&expected));
     }
 }

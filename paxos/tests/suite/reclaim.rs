@@ -91,7 +91,7 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
     let (cold, hot) = (Bytes::from(vec![1; 150]), Bytes::from(vec![2; 1_000]));
     (1..=KEYS).for_each(|key| node.accept(key, 1, &cold));
     let alive = node.log.bytes;
-    let (mut asked, mut passes, mut longest) = (None, 0, 0);
+    let (mut reclaim_request, mut passes, mut longest) = (None, 0, 0);
     for version in 1..=60_000 {
         // Before and after all others.
         node.accept(version % 2 * (KEYS + 1), version, &hot);
@@ -99,14 +99,14 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
         if version % 1_000 > 0 {
             continue;
         }
-        if asked.is_none() && node.log.bytes > 2 * alive {
-            asked = Some(node.stepper.durable().next());
+        if reclaim_request.is_none() && node.log.bytes > 2 * alive {
+            reclaim_request = Some(node.stepper.durable().next());
         }
-        if let Some(before) = asked {
+        if let Some(before) = reclaim_request {
             node.input(Input::Reclaim(before));
             longest = longest.max(node.log.bytes);
             if node.log.released >= before {
-                (asked, passes) = (None, passes + 1);
+                (reclaim_request, passes) = (None, passes + 1);
             }
         }
     }

@@ -11,152 +11,153 @@ use paxos::{Message, Timer};
 /// A quiet read takes one round trip and writes nothing.
 #[test]
 fn a_quiet_read_takes_one_round_trip() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.settle();
-    let (sent, written) = (c.sent.len(), c[2].writes);
-    let token = c.read(3);
-    c.settle();
-    assert_eq!(c.newest(3, token), Some((1, &b"x"[..])));
-    assert_eq!(c.sent.len() - sent, 4);
-    assert_eq!(c[2].writes, written);
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle();
+    let (sent, written) = (cluster.sent.len(), cluster[2].writes);
+    let token = cluster.read(3);
+    cluster.settle();
+    assert_eq!(cluster.newest(3, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.sent.len() - sent, 4);
+    assert_eq!(cluster[2].writes, written);
 }
 
 /// A quorum that reports one ballot is proof enough after all nodes have forgotten the learned
 /// value.
 #[test]
 fn a_read_after_a_power_loss_needs_no_repair() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.settle();
-    (1..=3).for_each(|node| c.crash(node));
-    let token = c.read(2);
-    c.settle();
-    assert_eq!(c.newest(2, token), Some((1, &b"x"[..])));
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle();
+    (1..=3).for_each(|node| cluster.crash(node));
+    let token = cluster.read(2);
+    cluster.settle();
+    assert_eq!(cluster.newest(2, token), Some((1, &b"x"[..])));
 }
 
 /// Before the first choice a read returns version zero, even after a promise.
 #[test]
 fn a_read_before_the_first_choice_finds_nothing() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.deliver(1, 2, "Prepare");
-    c.network.clear();
-    let token = c.read(3);
-    c.settle();
-    assert_eq!(c.newest(3, token), Some((0, &b""[..])));
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.deliver(1, 2, "Prepare");
+    cluster.network.clear();
+    let token = cluster.read(3);
+    cluster.settle();
+    assert_eq!(cluster.newest(3, token), Some((0, &b""[..])));
 }
 
 /// A value that some nodes accepted is never returned before it is known to be chosen; the reader
 /// completes it when its proposer does not.
 #[test]
 fn a_read_completes_an_open_instance() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.deliver(1, 2, "Prepare");
-    c.deliver(2, 1, "Promise");
-    c.network.clear(); // Accepted by 1 alone.
-    c.crash(1);
-    let token = c.read(2);
-    c.deliver(2, 1, "Query");
-    c.deliver(1, 2, "Report");
-    c.settle();
-    assert_eq!(c.told(2, token), None);
-    assert!(c.fire(2, Timer::Ask));
-    c.settle();
-    if c.fire(2, Timer::Retry) {
-        c.settle();
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    cluster.network.clear(); // Accepted by 1 alone.
+    cluster.crash(1);
+    let token = cluster.read(2);
+    cluster.deliver(2, 1, "Query");
+    cluster.deliver(1, 2, "Report");
+    cluster.settle();
+    assert_eq!(cluster.told(2, token), None);
+    assert!(cluster.fire(2, Timer::Ask));
+    cluster.settle();
+    if cluster.fire(2, Timer::Retry) {
+        cluster.settle();
     }
-    assert_eq!(c.newest(2, token), Some((1, &b"x"[..])));
+    assert_eq!(cluster.newest(2, token), Some((1, &b"x"[..])));
 }
 
 /// If the proposer finishes in time, the reader does not get in its way.
 #[test]
 fn a_read_waits_for_a_living_proposer() {
-    let mut c = cluster(3);
-    let proposal = c.propose(1, "x");
-    c.deliver(1, 2, "Prepare");
-    c.deliver(2, 1, "Promise");
-    let token = c.read(3);
+    let mut cluster = cluster(3);
+    let proposal = cluster.propose(1, "x");
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    let token = cluster.read(3);
     for from in [1, 2] {
-        c.deliver(3, from, "Query");
-        c.deliver(from, 3, "Report");
+        cluster.deliver(3, from, "Query");
+        cluster.deliver(from, 3, "Report");
     }
-    assert_eq!(c.told(3, token), None);
-    c.settle();
-    assert_eq!(c.chosen(1, proposal), Some(&b"x"[..]));
-    assert_eq!(c.newest(3, token), Some((1, &b"x"[..])));
-    assert!(c[3].timers.is_empty());
+    assert_eq!(cluster.told(3, token), None);
+    cluster.settle();
+    assert_eq!(cluster.chosen(1, proposal), Some(&b"x"[..]));
+    assert_eq!(cluster.newest(3, token), Some((1, &b"x"[..])));
+    assert!(cluster[3].timers.is_empty());
 }
 
 /// A newer version that is only promised replaces nothing: the value before it is found, in a
 /// second round in which all reports are younger than its choice.
 #[test]
 fn a_promise_for_the_next_version_hides_nothing() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.settle_without(&[3]); // 3 has received none of it.
-    (1..=2).for_each(|node| c.crash(node)); // No node remembers that it was chosen.
-    c.propose_version(1, 2, "y");
-    c.deliver(1, 3, "Prepare");
-    c.deliver(1, 2, "Prepare");
-    c.network.clear();
-    c.crash(1);
-    c.crash(2);
-    let token = c.read(3);
-    c.deliver(3, 2, "Query");
-    c.deliver(2, 3, "Report");
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle_without(&[3]); // 3 has received none of it.
+    (1..=2).for_each(|node| cluster.crash(node)); // No node remembers that it was chosen.
+    cluster.propose_version(1, 2, "y");
+    cluster.deliver(1, 3, "Prepare");
+    cluster.deliver(1, 2, "Prepare");
+    cluster.network.clear();
+    cluster.crash(1);
+    cluster.crash(2);
+    let token = cluster.read(3);
+    cluster.deliver(3, 2, "Query");
+    cluster.deliver(2, 3, "Report");
     assert_eq!(
-        c.told(3, token),
+        cluster.told(3, token),
         None,
         "one old report may be older than the choice"
     );
-    c.settle_without(&[1]);
-    assert_eq!(c.newest(3, token), Some((1, &b"x"[..])));
+    cluster.settle_without(&[1]);
+    assert_eq!(cluster.newest(3, token), Some((1, &b"x"[..])));
 }
 
 /// Reports given at different moments must not be mixed: 3 reported before anything was chosen.
 #[test]
 fn a_read_does_not_mix_reports_from_before_a_choice() {
-    let mut c = cluster(3);
-    let token = c.read(3);
-    c.lose(3, 1, "Query");
+    let mut cluster = cluster(3);
+    let token = cluster.read(3);
+    cluster.lose(3, 1, "Query");
     // Node 3's own acceptor has reported no accepted value. Now x is chosen by 1 and 3, and 2 takes
     // part in version 2.
-    c.propose(1, "x");
-    c.deliver(1, 3, "Prepare");
-    c.deliver(3, 1, "Promise");
-    c.deliver(1, 3, "Accept");
-    c.deliver(3, 1, "Accepted");
-    c.network
+    cluster.propose(1, "x");
+    cluster.deliver(1, 3, "Prepare");
+    cluster.deliver(3, 1, "Promise");
+    cluster.deliver(1, 3, "Accept");
+    cluster.deliver(3, 1, "Accepted");
+    cluster
+        .network
         .retain(|(.., message)| matches!(message, Message::Query { .. }));
-    c.propose_version(1, 2, "y");
-    c.deliver(1, 2, "Prepare");
-    c.deliver(3, 2, "Query");
-    c.deliver(2, 3, "Report");
+    cluster.propose_version(1, 2, "y");
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(3, 2, "Query");
+    cluster.deliver(2, 3, "Report");
     // Nothing accepted in either report: "nothing chosen" is correct, because the read began
     // earlier.
-    assert_eq!(c.newest(3, token), Some((0, &b""[..])));
+    assert_eq!(cluster.newest(3, token), Some((0, &b""[..])));
     // A read that begins now finds it.
-    let token = c.read(3);
-    c.settle();
-    let (version, value) = c.newest(3, token).expect("all are alive");
+    let token = cluster.read(3);
+    cluster.settle();
+    let (version, value) = cluster.newest(3, token).expect("all are alive");
     assert!((version, value) == (1, b"x") || (version, value) == (2, b"y"));
 }
 
 /// An acceptor that takes part in version 2 reports version 1 as superseded, forever.
 #[test]
 fn an_older_version_is_superseded() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.settle_without(&[3]);
-    c.propose_version(1, 2, "y");
-    c.settle_without(&[3]);
-    (1..=2).for_each(|node| c.crash(node));
-    let token = c.propose(3, "z");
-    c.settle();
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle_without(&[3]);
+    cluster.propose_version(1, 2, "y");
+    cluster.settle_without(&[3]);
+    (1..=2).for_each(|node| cluster.crash(node));
+    let token = cluster.propose(3, "z");
+    cluster.settle();
     assert_eq!(
-        c.told(3, token),
+        cluster.told(3, token),
         Some(&Event::Superseded {
             token,
             instance: instance(1),
@@ -164,23 +165,26 @@ fn an_older_version_is_superseded() {
             offered: false
         })
     );
-    let token = c.propose(1, "z");
-    assert!(matches!(c.told(1, token), Some(Event::Superseded { .. })));
+    let token = cluster.propose(1, "z");
+    assert!(matches!(
+        cluster.told(1, token),
+        Some(Event::Superseded { .. })
+    ));
 }
 
 /// A proposer of a version whose outcome is known gets that outcome immediately.
 #[test]
 fn a_late_proposer_is_told_the_chosen_value() {
-    let mut c = cluster(3);
-    c.propose(1, "x");
-    c.settle_without(&[3]);
-    c.network.clear();
-    let sent = c.sent.len();
-    let token = c.propose(3, "z");
-    c.deliver(3, 2, "Prepare");
-    c.settle();
-    assert_eq!(c.chosen(3, token), Some(&b"x"[..]));
-    assert!(c.sent.len() - sent <= 4, "no second ballot");
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle_without(&[3]);
+    cluster.network.clear();
+    let sent = cluster.sent.len();
+    let token = cluster.propose(3, "z");
+    cluster.deliver(3, 2, "Prepare");
+    cluster.settle();
+    assert_eq!(cluster.chosen(3, token), Some(&b"x"[..]));
+    assert!(cluster.sent.len() - sent <= 4, "no second ballot");
 }
 
 /// The state in old records is rewritten, a bounded number per call, and the old records are
@@ -191,10 +195,10 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
         reclaim_step: 2,
         ..paxos::Options::default()
     };
-    let mut c = with(3, options);
+    let mut cluster = with(3, options);
     for version in 1..=20 {
-        c.propose_version(1, version, &format!("value {version}"));
-        c.settle();
+        cluster.propose_version(1, version, &format!("value {version}"));
+        cluster.settle();
     }
     for key in ["a", "b", "c", "d", "e"] {
         let request = Request::Propose {
@@ -205,30 +209,30 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
             },
             value: bytes("v"),
         };
-        c.input(1, Input::Request(request));
-        c.settle();
+        cluster.input(1, Input::Request(request));
+        cluster.settle();
     }
-    c.propose_version(1, 21, "open"); // Promised by 1 alone.
-    c.network.clear();
-    let before = *c[1].disk.keys().last().expect("records");
+    cluster.propose_version(1, 21, "open"); // Promised by 1 alone.
+    cluster.network.clear();
+    let before = *cluster[1].disk.keys().last().expect("records");
     let mut calls = 0;
-    while c[1].released < before {
-        c.input(1, Input::Reclaim(before));
+    while cluster[1].released < before {
+        cluster.input(1, Input::Reclaim(before));
         calls += 1;
         assert!(calls < 20, "a pass ends");
     }
     assert!(calls >= 3, "six keys, two a call");
-    assert!(c[1].disk.len() <= 13, "{:#?}", c[1].disk);
-    assert!(c[1].disk.keys().all(|lsn| *lsn >= before));
-    let full = c[1].protocol.clone();
-    c.crash(1);
-    c.crash(2);
-    c.crash(3);
-    let token = c.read(1);
-    c.settle_without(&[3]);
-    assert_eq!(c.newest(1, token), Some((20, &b"value 20"[..])));
+    assert!(cluster[1].disk.len() <= 13, "{:#?}", cluster[1].disk);
+    assert!(cluster[1].disk.keys().all(|lsn| *lsn >= before));
+    let full = cluster[1].protocol.clone();
+    cluster.crash(1);
+    cluster.crash(2);
+    cluster.crash(3);
+    let token = cluster.read(1);
+    cluster.settle_without(&[3]);
+    assert_eq!(cluster.newest(1, token), Some((20, &b"value 20"[..])));
     let count = |paxos: &paxos::Paxos| consensus_core::Protocol::status(paxos).keys;
-    assert_eq!(count(&c[1].protocol), count(&full));
+    assert_eq!(count(&cluster[1].protocol), count(&full));
 }
 
 /// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
@@ -239,7 +243,7 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
         reclaim_step: 1,
         ..paxos::Options::default()
     };
-    let mut c = with(1, options);
+    let mut cluster = with(1, options);
     let mut written = Vec::new();
     for key in ["b", "c", "a"] {
         let request = Request::Propose {
@@ -250,33 +254,40 @@ fn a_pass_that_is_asked_for_more_midway_releases_only_its_original_range() {
             },
             value: bytes(key),
         };
-        c.input(1, Input::Request(request));
-        c.settle();
-        written.push(*c[1].disk.keys().last().expect("records"));
+        cluster.input(1, Input::Request(request));
+        cluster.settle();
+        written.push(*cluster[1].disk.keys().last().expect("records"));
     }
     let next = |lsn: consensus_core::Lsn| consensus_core::Lsn(lsn.0 + 1);
     // "a" is new enough and "b" is not; "a" has become old when "c" is looked at.
-    c.input(1, Input::Reclaim(next(written[0])));
+    cluster.input(1, Input::Reclaim(next(written[0])));
     for _ in 0..10 {
-        c.input(1, Input::Reclaim(next(written[2])));
-        c.settle();
-        let held = |key: &str| {
-            c[1].disk.values().any(
+        cluster.input(1, Input::Reclaim(next(written[2])));
+        cluster.settle();
+        let is_on_disk = |key: &str| {
+            cluster[1].disk.values().any(
                 |record| matches!(record, paxos::Record::Accepted { instance, .. } if instance.key == bytes(key)),
             )
         };
-        assert!(["a", "b", "c"].into_iter().all(held), "{:#?}", c[1].disk);
+        assert!(
+            ["a", "b", "c"].into_iter().all(is_on_disk),
+            "{:#?}",
+            cluster[1].disk
+        );
     }
-    assert!(c[1].released > written[2], "and in the end it is done");
+    assert!(
+        cluster[1].released > written[2],
+        "and in the end it is done"
+    );
 }
 
 /// A register is rewritten as its acceptance followed by the higher promise. A crash between the
 /// two keeps only the acceptance, so the promise still depends on the old record.
 #[test]
 fn half_a_register_that_was_rewritten_does_not_stand_for_the_whole() {
-    let mut c = cluster(3);
-    c.propose(2, "v");
-    c.settle();
+    let mut cluster = cluster(3);
+    cluster.propose(2, "v");
+    cluster.settle();
     let accepted = || paxos::Record::Accepted {
         instance: instance(1),
         ballot: ballot(1, 2),
@@ -288,13 +299,13 @@ fn half_a_register_that_was_rewritten_does_not_stand_for_the_whole() {
     };
     let lsn = consensus_core::Lsn;
     let records = [accepted(), promised.clone(), accepted()];
-    c.node(1).disk = (1..).map(lsn).zip(records).collect();
-    c.crash(1);
-    c.input(1, Input::Reclaim(lsn(3)));
-    let node = &c[1];
-    let kept = node.disk.iter().filter(|(at, _)| **at >= node.released);
+    cluster.node(1).disk = (1..).map(lsn).zip(records).collect();
+    cluster.crash(1);
+    cluster.input(1, Input::Reclaim(lsn(3)));
+    let node = &cluster[1];
+    let retained = node.disk.iter().filter(|(lsn, _)| **lsn >= node.released);
     assert!(
-        kept.into_iter().any(|(_, record)| *record == promised),
+        retained.into_iter().any(|(_, record)| *record == promised),
         "{:#?}",
         node.disk
     );
@@ -303,15 +314,15 @@ fn half_a_register_that_was_rewritten_does_not_stand_for_the_whole() {
 /// The reader completes version 1 while version 2 is accepted by its proposer alone, which then dies.
 #[test]
 fn a_read_continues_when_the_version_it_completed_is_outdated() {
-    let mut c = cluster(3);
-    let pass = |c: &mut Cluster, messages: &[(u16, u16, &'static str)]| {
+    let mut cluster = cluster(3);
+    let pass = |cluster: &mut Cluster, messages: &[(u16, u16, &'static str)]| {
         for (from, to, kind) in messages {
-            c.deliver(*from, *to, kind);
+            cluster.deliver(*from, *to, kind);
         }
     };
-    c.propose(1, "x");
+    cluster.propose(1, "x");
     pass(
-        &mut c,
+        &mut cluster,
         &[
             (1, 2, "Prepare"),
             (2, 1, "Promise"),
@@ -320,17 +331,17 @@ fn a_read_continues_when_the_version_it_completed_is_outdated() {
         ],
     );
     // No other node learns that it was chosen.
-    c.network.clear();
-    let token = c.read(3);
-    pass(&mut c, &[(3, 2, "Query"), (2, 3, "Report")]);
-    assert!(c.fire(3, Timer::Ask));
+    cluster.network.clear();
+    let token = cluster.read(3);
+    pass(&mut cluster, &[(3, 2, "Query"), (2, 3, "Report")]);
+    assert!(cluster.fire(3, Timer::Ask));
     pass(
-        &mut c,
+        &mut cluster,
         &[(3, 2, "Prepare"), (2, 3, "Promise"), (3, 2, "Accept")],
     );
-    c.propose_version(1, 2, "y");
+    cluster.propose_version(1, 2, "y");
     pass(
-        &mut c,
+        &mut cluster,
         &[
             (1, 2, "Prepare"),
             (2, 1, "Promise"),
@@ -339,37 +350,43 @@ fn a_read_continues_when_the_version_it_completed_is_outdated() {
             (2, 3, "Accepted"),
         ],
     );
-    c.crash(1);
-    c.network.clear();
-    assert!(c.fire(3, Timer::Ask), "nothing would ever end this read");
-    c.settle();
-    assert_eq!(c.newest(3, token), Some((2, &b"y"[..])));
+    cluster.crash(1);
+    cluster.network.clear();
+    assert!(
+        cluster.fire(3, Timer::Ask),
+        "nothing would ever end this read"
+    );
+    cluster.settle();
+    assert_eq!(cluster.newest(3, token), Some((2, &b"y"[..])));
 }
 
 /// Forgetting never drops state that other nodes may need.
 #[test]
 fn a_forgotten_instance_is_still_superseded() {
-    let mut c = cluster(3);
+    let mut cluster = cluster(3);
     for (version, value) in [(1, "x"), (2, "y")] {
-        c.propose_version(1, version, value);
-        c.settle();
+        cluster.propose_version(1, version, value);
+        cluster.settle();
     }
     for version in [1, 2] {
         let instance = instance(version);
-        c.input(1, Input::Request(Request::Forget { instance }));
+        cluster.input(1, Input::Request(Request::Forget { instance }));
     }
-    let token = c.read(1);
-    c.settle();
-    assert_eq!(c.newest(1, token), Some((2, &b"y"[..])));
-    let token = c.propose(1, "z");
-    assert!(matches!(c.told(1, token), Some(Event::Superseded { .. })));
+    let token = cluster.read(1);
+    cluster.settle();
+    assert_eq!(cluster.newest(1, token), Some((2, &b"y"[..])));
+    let token = cluster.propose(1, "z");
+    assert!(matches!(
+        cluster.told(1, token),
+        Some(Event::Superseded { .. })
+    ));
 }
 
 /// Every message and record decodes to the encoded value; no prefix and no extension of its bytes
 /// decodes at all.
 #[test]
 fn messages_and_records_survive_the_wire() {
-    let held = || paxos::Acceptance {
+    let acceptance = || paxos::Acceptance {
         ballot: ballot(u64::MAX, u16::MAX),
         value: bytes("value"),
     };
@@ -379,7 +396,7 @@ fn messages_and_records_survive_the_wire() {
         round: 1,
     };
     let instance = || instance(1 << 40);
-    let (one, key) = (ballot(1, 1), || bytes("key"));
+    let (first_ballot, key) = (ballot(1, 1), || bytes("key"));
     let mut messages = vec![
         prepare(1, 1),
         promise(7, 2, None),
@@ -388,7 +405,7 @@ fn messages_and_records_survive_the_wire() {
         accepted(1, 1),
         Message::Reject {
             instance: instance(),
-            ballot: one,
+            ballot: first_ballot,
             promised: ballot(2, 2),
         },
         Message::Superseded {
@@ -400,11 +417,11 @@ fn messages_and_records_survive_the_wire() {
     for value in [None, Some(bytes("")), Some(bytes("v"))] {
         messages.push(Message::Chosen {
             instance: instance(),
-            ballot: one,
+            ballot: first_ballot,
             value,
         });
     }
-    for (accepted, chosen) in [(None, false), (Some((Version(3), held())), true)] {
+    for (accepted, chosen) in [(None, false), (Some((Version(3), acceptance())), true)] {
         messages.push(Message::Report {
             key: key(),
             read,
@@ -417,11 +434,11 @@ fn messages_and_records_survive_the_wire() {
     let records = [
         paxos::Record::Promised {
             instance: instance(),
-            ballot: one,
+            ballot: first_ballot,
         },
         paxos::Record::Accepted {
             instance: instance(),
-            ballot: one,
+            ballot: first_ballot,
             value: bytes("value"),
         },
     ];

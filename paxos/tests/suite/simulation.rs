@@ -64,9 +64,9 @@ mod planted {
                     (options.phase1, options.phase2, options.thrifty) = (Some(1), Some(3), false);
                 }
             };
-            let found = first_violation::<Paxos>(0..seeds, &settings, &plant);
-            println!("{fault:?}: {found:?}");
-            assert!(found.is_some(), "{fault:?} survived {seeds} seeds");
+            let violation = first_violation::<Paxos>(0..seeds, &settings, &plant);
+            println!("{fault:?}: {violation:?}");
+            assert!(violation.is_some(), "{fault:?} survived {seeds} seeds");
         }
     }
 
@@ -74,14 +74,14 @@ mod planted {
     fn a_failing_seed_is_shrunk_and_replayed_by_one_line() {
         let plant =
             |options: &mut paxos::Options| options.fault = Some(PlantedBug::WrongPromiseValue);
-        let again = |seed, settings: &Settings| run_with::<Paxos>(seed, settings, &plant, None);
-        let failing = (0..200).map(|seed| again(seed, &Settings::default()));
+        let rerun = |seed, settings: &Settings| run_with::<Paxos>(seed, settings, &plant, None);
+        let failing = (0..200).map(|seed| rerun(seed, &Settings::default()));
         let first = failing
             .into_iter()
             .find(|o| o.violation.is_some())
             .expect("a bug is planted");
         let minimal = minimise(&Settings::default(), &|settings| {
-            again(first.seed, settings)
+            rerun(first.seed, settings)
         })
         .expect("the seed fails again");
         let line = minimal.replay("paxos");

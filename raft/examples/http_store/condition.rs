@@ -24,7 +24,7 @@ enum Tags {
 
 /// The header whose condition is false.
 #[derive(PartialEq, Debug)]
-pub(super) enum Unmet {
+pub(super) enum FailedCondition {
     IfMatch,
     IfNoneMatch,
 }
@@ -49,10 +49,10 @@ impl Condition {
     }
 
     /// Evaluates the headers in the order of section 13.2.2. Version 0 is a missing key.
-    pub(super) fn check(&self, version: u64) -> Result<(), Unmet> {
+    pub(super) fn check(&self, version: u64) -> Result<(), FailedCondition> {
         match (&self.if_match, &self.if_none_match) {
-            (Some(tags), _) if !tags.contain(version) => Err(Unmet::IfMatch),
-            (_, Some(tags)) if tags.contain(version) => Err(Unmet::IfNoneMatch),
+            (Some(tags), _) if !tags.contain(version) => Err(FailedCondition::IfMatch),
+            (_, Some(tags)) if tags.contain(version) => Err(FailedCondition::IfNoneMatch),
             _ => Ok(()),
         }
     }

@@ -3,7 +3,7 @@
 use super::{
     Command, Failure, Get, Group, Reply,
     changes::{Changes, TooManyWaiters},
-    condition::{Condition, Unmet},
+    condition::{Condition, FailedCondition},
     spelling::canonical,
 };
 use bytes::Bytes;
@@ -77,8 +77,8 @@ async fn read(
         // Preconditions do not apply to a request that fails without them (section 13.2.1).
         _ if read_result.version == 0 => (StatusCode::NOT_FOUND, String::new()),
         Ok(()) => (StatusCode::OK, read_result.value),
-        Err(Unmet::IfMatch) => precondition_failed(),
-        Err(Unmet::IfNoneMatch) => (StatusCode::NOT_MODIFIED, String::new()),
+        Err(FailedCondition::IfMatch) => precondition_failed(),
+        Err(FailedCondition::IfNoneMatch) => (StatusCode::NOT_MODIFIED, String::new()),
     };
     // A cache that responded without revalidating would break linearizability.
     let result = with_header(response(result), header::CACHE_CONTROL, "no-cache");

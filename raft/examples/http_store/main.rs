@@ -52,7 +52,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tracing_appender::non_blocking::NonBlocking;
-use unread::Sending;
+use unread::TimeoutWriter;
 
 /// Maximum number of connections. Without a limit, clients could leave the node no file descriptor
 /// for its log.
@@ -195,7 +195,7 @@ async fn serve(listener: TcpListener, limit: usize, group: Group, changes: Chang
                 }
             };
             let (receiving, sending) = stream.into_split();
-            let stream = TokioIo::new(tokio::io::join(receiving, Sending::new(sending)));
+            let stream = TokioIo::new(tokio::io::join(receiving, TimeoutWriter::new(sending)));
             let service = service_fn(|request| {
                 let response = handler::respond(&group, &changes, request);
                 async { Ok::<_, Infallible>(response.await) }

@@ -1,4 +1,4 @@
-use super::{changes::WAIT, condition::Unmet, handler::failure, *};
+use super::{changes::WAIT, condition::FailedCondition, handler::failure, *};
 use consensus_core::{
     Index, StateMachine as _,
     service::Refusal,
@@ -67,7 +67,8 @@ fn command_with_a_field_from_a_later_version_is_rejected() {
 #[tokio::test(start_paused = true)]
 async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
     let (server_end, mut client_end) = duplex(10);
-    let response = tokio::spawn(async move { Sending::new(server_end).write_all(&[0; 100]).await });
+    let response =
+        tokio::spawn(async move { TimeoutWriter::new(server_end).write_all(&[0; 100]).await });
     for _ in 0..8 {
         yield_now().await;
         advance(Duration::from_secs(29)).await;
@@ -170,9 +171,13 @@ fn entity_tags_are_compared_as_rfc_9110_says() {
         (&[r#""a,b" , ,"7","#], 7, true, true),
         (&[r#""6""#, r#""7""#], 7, true, true),
     ] {
-        let expected = matches_strongly.then_some(()).ok_or(Unmet::IfMatch);
+        let expected = matches_strongly
+            .then_some(())
+            .ok_or(FailedCondition::IfMatch);
         assert_eq!(check("if-match", lines, version), Ok(expected), "{lines:?}");
-        let expected = (!matches_weakly).then_some(()).ok_or(Unmet::IfNoneMatch);
+        let expected = (!matches_weakly)
+            .then_some(())
+            .ok_or(FailedCondition::IfNoneMatch);
         let checked = check("if-none-match", lines, version);
         assert_eq!(checked, Ok(expected), "{lines:?}");
     }

@@ -16,19 +16,19 @@ use tokio::{
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The sending half of a connection: fails when nothing could be sent for [`UNREAD_TIMEOUT`].
-pub(crate) struct Sending<W> {
+pub(crate) struct TimeoutWriter<W> {
     inner: W,
     /// Set while the client does not read.
     until: Option<Pin<Box<Sleep>>>,
 }
 
-impl<W> Sending<W> {
+impl<W> TimeoutWriter<W> {
     pub(crate) const fn new(inner: W) -> Self {
         Self { inner, until: None }
     }
 }
 
-impl<W: AsyncWrite + Unpin> AsyncWrite for Sending<W> {
+impl<W: AsyncWrite + Unpin> AsyncWrite for TimeoutWriter<W> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -192,9 +192,9 @@ impl Server {
     }
 }
 
-fn respond(answer: Answer) -> Response {
+fn respond(response: Answer) -> Response {
     use Refusal::{Busy, DiskFull, NotLeader, ShuttingDown};
-    match answer {
+    match response {
         Answer::Done(result) => Response::Done { result },
         // The session makes a retry safe.
         Answer::Unknown => Response::Retry {

@@ -10,9 +10,9 @@ use consensus_core::{
 const TOKEN: Token = Token(7);
 
 /// The events of node 1 for the token.
-fn told(group: &mut Group) -> Vec<Event> {
-    let told = std::mem::take(&mut group.node(1).events).into_iter();
-    let of_token = told.filter(|event| match event {
+fn token_events(group: &mut Group) -> Vec<Event> {
+    let events = std::mem::take(&mut group.node(1).events).into_iter();
+    let of_token = events.filter(|event| match event {
         Event::Appended { token, .. } | Event::ReadReady { token, .. } => *token == TOKEN,
         Event::Rejected { token, .. } => *token == Some(TOKEN),
         _ => false,
@@ -22,7 +22,7 @@ fn told(group: &mut Group) -> Vec<Event> {
 
 #[test]
 fn a_proposal_that_is_cancelled_immediately_is_not_reported() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let propose = Request::Propose {
         token: Some(TOKEN),
         commands: Commands::one(b"x"),
@@ -30,6 +30,6 @@ fn a_proposal_that_is_cancelled_immediately_is_not_reported() {
     let cancel = Request::Cancel { token: TOKEN };
     group.node(1).batch([propose, cancel].map(Input::Request));
     group.settle(|_, _| {});
-    assert_eq!(told(&mut group), []);
+    assert_eq!(token_events(&mut group), []);
     assert_eq!(group.node(1).protocol.status().commit, Index(2));
 }

@@ -1,6 +1,6 @@
 //! Messages and forced writes of each operation, counted exactly.
 
-use crate::story::{bill, play, timeout};
+use crate::story::{cost_of, play, timeout};
 use std::collections::BTreeMap;
 
 fn counted(sent: &[&'static str]) -> BTreeMap<&'static str, usize> {
@@ -19,8 +19,8 @@ fn a_lone_command_costs_three_messages_a_follower() {
     for n in [3, 5, 7] {
         let script = format!("nodes {n}\nelect a\ndeliver all\npropose a X\nrun 1ms");
         let transcript = play(&script);
-        let (before, written) = bill(&transcript, "propose a X");
-        let (after, remote_writes) = bill(&transcript, "run 1ms");
+        let (before, written) = cost_of(&transcript, "propose a X");
+        let (after, remote_writes) = cost_of(&transcript, "run 1ms");
         let followers = n - 1;
         let expected = [
             ("Append", followers),
@@ -40,10 +40,10 @@ fn a_loaded_pipeline_costs_two_messages_a_follower() {
     let script = format!("nodes 3\nelect a\ndeliver all\n{proposals}{LINE}\nexpect told X9 at b");
     let transcript = play(&script);
     let appends: usize = (0..10)
-        .map(|i| bill(&transcript, &format!("propose a X{i}")).0.len())
+        .map(|i| cost_of(&transcript, &format!("propose a X{i}")).0.len())
         .sum();
     assert_eq!(appends, 20);
-    let sent = counted(&bill(&transcript, LINE).0);
+    let sent = counted(&cost_of(&transcript, LINE).0);
     assert!(sent["Appended"] >= 20, "{sent:?}");
 }
 
@@ -54,8 +54,8 @@ fn an_election_costs_two_messages_a_peer_and_with_pre_vote_four() {
         for (pre_vote, kinds) in [("off", 2), ("on", 4)] {
             let script = format!("nodes {n} pre_vote={pre_vote}\n{}{LINE}", timeout('a'));
             let transcript = play(&script);
-            let (mut sent, _) = bill(&transcript, "tick Election at a");
-            sent.extend(bill(&transcript, LINE).0);
+            let (mut sent, _) = cost_of(&transcript, "tick Election at a");
+            sent.extend(cost_of(&transcript, LINE).0);
             let votes = |kind: &&&str| ["RequestVote", "Vote"].contains(kind);
             assert_eq!(
                 sent.iter().filter(votes).count(),
@@ -73,8 +73,8 @@ fn a_read_costs_two_messages_a_follower_and_no_write() {
         let script =
             format!("nodes {n}\nelect a\ndeliver all\nread a\nrun 1ms\nexpect answered at a");
         let transcript = play(&script);
-        let (requests, written) = bill(&transcript, "read a");
-        let (responses, remote_writes) = bill(&transcript, "run 1ms");
+        let (requests, written) = cost_of(&transcript, "read a");
+        let (responses, remote_writes) = cost_of(&transcript, "run 1ms");
         let expected = [("Heard", n - 1), ("Heartbeat", n - 1)];
         assert_eq!(counted(&[requests, responses].concat()), expected.into());
         assert_eq!(written + remote_writes, 0);

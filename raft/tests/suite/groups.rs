@@ -18,7 +18,7 @@ const GROUPS: u16 = 4;
 #[derive(Clone, Copy, Default)]
 struct Replica {
     crashes: u64,
-    rests: bool,
+    is_quiescent: bool,
     last: Lsn,
     synced: Lsn,
 }
@@ -30,7 +30,7 @@ struct Machine {
     /// Records that no replica has seen durable, in the order in which they were written.
     written: Vec<(GroupId, Lsn)>,
     /// When the machine was last observed.
-    at: Time,
+    observed_at: Time,
     /// Whether the replica had crashed by then. A start is not visible before the replica's first
     /// batch, which a pause may delay.
     has_crashed: bool,
@@ -42,19 +42,19 @@ struct Counts {
     /// Crashes in which more than one group lost records.
     common_losses: u64,
     /// Moments at which one replica of a machine was quiesced and another was not.
-    some_rest: u64,
+    partly_quiescent: u64,
 }
 
 impl Machine {
-    fn see(&mut self, group: GroupId, world: &World<Raft>, node: NodeId, counts: &mut Counts) {
-        if std::mem::replace(&mut self.at, world.now()) < world.now() {
+    fn observe(&mut self, group: GroupId, world: &World<Raft>, node: NodeId, counts: &mut Counts) {
+        if std::mem::replace(&mut self.observed_at, world.now()) < world.now() {
             self.check(counts);
         }
         let replica = self.replicas.entry(group).or_default();
         let protocol = world.protocol(node);
         replica.crashes += u64::from(protocol.is_none());
         self.has_crashed |= protocol.is_none();
-        replica.rests = protocol.is_some_and(Raft::is_resting);
+        replica.is_quiescent = protocol.is_some_and(Raft::is_resting);
         let mut last = replica.synced;
         for (lsn, _, is_synced) in world.records(node) {
             if lsn > replica.last {
@@ -72,14 +72,18 @@ impl Machine {
         let crashes: BTreeSet<u64> = replicas().map(|replica| replica.crashes).collect();
         assert!(crashes.len() <= 1, "a part of a machine has crashed");
         let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced;
-        let durable = self.written.iter().take_while(|it| is_durable(it)).count();
+        let durable = self
+            .written
+            .iter()
+            .take_while(|write| is_durable(write))
+            .count();
         let rest = self.written.split_off(durable);
         assert!(
             !rest.iter().any(is_durable),
             "the durable records are not a prefix of the log"
         );
-        let resting = replicas().filter(|replica| replica.rests).count();
-        counts.some_rest += u64::from(0 < resting && resting < self.replicas.len());
+        let quiescent = replicas().filter(|replica| replica.is_quiescent).count();
+        counts.partly_quiescent += u64::from(0 < quiescent && quiescent < self.replicas.len());
         if !std::mem::take(&mut self.has_crashed) {
             self.written = rest;
         } else {
@@ -101,7 +105,7 @@ fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
         let (mut machines, counts) = (BTreeMap::<NodeId, Machine>::new(), Rc::clone(&counts));
         let options = options(&Settings::default()).with_watch(move |group, world, node| {
             let machine = machines.entry(node).or_default();
-            machine.see(group, world, node, &mut counts.borrow_mut());
+            machine.observe(group, world, node, &mut counts.borrow_mut());
         });
         let outcome = simulate(seed, options).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
@@ -111,7 +115,7 @@ fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
     let counts = counts.borrow();
     println!("{counts:?}");
     assert!(
-        counts.crashes > 100 && counts.common_losses > 10 && counts.some_rest > 1_000,
+        counts.crashes > 100 && counts.common_losses > 10 && counts.partly_quiescent > 1_000,
         "{counts:?}"
     );
 }
@@ -167,14 +171,14 @@ fn planted_bugs_are_found_although_groups_share_their_syncs() {
         PlantedBug::ShorterAppendTruncates,
     ] {
         let plant = |options: &mut Options| options.fault = Some(fault);
-        let found = (0..60).find_map(|seed| {
+        let violation = (0..60).find_map(|seed| {
             let outcome =
                 simulate(seed, options(&Settings::default()).with_adjustment(plant)).outcome;
             outcome
                 .violation
                 .filter(|violation| violation.property != "liveness")
         });
-        let found = found.unwrap_or_else(|| panic!("{fault:?} survived"));
-        assert!(found.detail.starts_with("in group "), "{found}");
+        let violation = violation.unwrap_or_else(|| panic!("{fault:?} survived"));
+        assert!(violation.detail.starts_with("in group "), "{violation}");
     }
 }

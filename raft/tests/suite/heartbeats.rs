@@ -8,7 +8,7 @@ use raft::{Message, Timer};
 
 /// A group that may quiesce, whose leader has just sent a round of heartbeats.
 fn hosted() -> Group {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     group.node(1).protocol.may_rest(100);
     heartbeats(&mut group);
     group

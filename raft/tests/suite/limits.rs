@@ -38,7 +38,7 @@ fn a_learner_is_promoted_where_appends_have_no_limit() {
         Node::with(config, [])
     };
     let mut group = Group((1..=4).map(start).collect());
-    group.stand(1);
+    group.campaign(1);
     group.settle(|_, _| {});
     group.node(1).batch([Input::Request(Request::ChangeMembers {
         token: Token(7),

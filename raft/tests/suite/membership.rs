@@ -25,7 +25,7 @@ fn add_learner(node: u16) -> MemberChange {
 
 #[test]
 fn no_change_begins_during_a_leadership_transfer() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let (token, to) = (Token(9), Some(NodeId(2)));
     let leader = group.node(1);
     leader.batch([Input::Request(Request::TransferLeadership { token, to })]);
@@ -42,7 +42,7 @@ fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
         Node::with(config, [])
     };
     let mut group = Group((1..=3).map(start).collect());
-    group.stand(1);
+    group.campaign(1);
     group.settle(|_, _| {});
     let leader = group.node(1);
     // The followers are silent for a whole check period.
@@ -79,7 +79,7 @@ fn a_learner_that_has_responded_but_holds_no_entry_is_not_promoted() {
 
 #[test]
 fn a_joint_membership_is_left_only_when_its_own_entry_is_committed() {
-    let mut group = Group::led(5);
+    let mut group = Group::with_leader(5);
     let leader = group.node(1);
     leader.propose(Commands::one(b"x"));
     let command = leader.protocol.status().last;
@@ -147,7 +147,7 @@ fn only_a_candidate_that_lacks_a_committed_removal_is_told_of_it() {
     assert!(!reports_removal(after_removal(1, true), 1));
     assert!(!reports_removal(after_removal(1, false), 0));
     // The initial membership has removed no node.
-    let mut group = Group::led(2);
+    let mut group = Group::with_leader(2);
     assert!(!reports_removal(group.0.remove(1), 0));
 }
 

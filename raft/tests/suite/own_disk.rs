@@ -10,7 +10,7 @@ use raft::{Message, Raft};
 #[test]
 fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
     for (voters, responses) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
-        let mut group = Group::led(voters);
+        let mut group = Group::with_leader(voters);
         let node = group.node(1);
         let (last, _) = node.disk.last_key_value().expect("it has voted");
         let (mut raft, mut effects) = (node.protocol.clone(), Effects::new(*last));

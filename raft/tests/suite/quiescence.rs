@@ -14,11 +14,11 @@ fn explore(prepare: fn(&mut Raft), count: u16, bounds: Bounds, reports: u8) -> E
         pre_vote: false,
         ..Options::default()
     };
-    let rests = |state: &State<Raft>| {
+    let is_quiescent = |state: &State<Raft>| {
         let mut nodes = state.nodes();
         nodes.all(|(_, node)| node.protocol().is_resting())
     };
-    let told = |state: &State<Raft>| {
+    let has_committed = |state: &State<Raft>| {
         let committed = |event: &Event| match event {
             Event::Committed(run) => run.iter().any(|entry| entry == b"x"),
             _ => false,
@@ -36,26 +36,28 @@ fn explore(prepare: fn(&mut Raft), count: u16, bounds: Bounds, reports: u8) -> E
         .ask(NodeId(1), propose)
         .remember(|event| matches!(event, Event::Committed(_)))
         .after_loss("who lost its leader can elect", serve)
-        .sometimes("everybody rests", rests)
-        .sometimes("x is committed", told)
+        .sometimes("everybody rests", is_quiescent)
+        .sometimes("x is committed", has_committed)
         .explore()
 }
 
 /// A majority of three follows a leader that has committed everything in its log.
 fn serve(state: &State<Raft>, lost: NodeId) -> bool {
-    let of = |node: NodeId| {
-        let found = state.nodes().find(|(id, _)| *id == node);
-        found.map(|(_, node)| node.protocol().status())
+    let status_of = |node: NodeId| {
+        let entry = state.nodes().find(|(id, _)| *id == node);
+        entry.map(|(_, node)| node.protocol().status())
     };
     let others = || state.nodes().map(|(id, _)| id).filter(|id| *id != lost);
     others().any(|leader| {
-        let leads =
+        let is_leader =
             |status: &raft::Status| status.role == Role::Leader && status.commit == status.last;
-        let Some(status) = of(leader).filter(leads) else {
+        let Some(status) = status_of(leader).filter(is_leader) else {
             return false;
         };
         others().all(|node| {
-            of(node).is_some_and(|it| it.leader == Some(leader) && it.term == status.term)
+            status_of(node).is_some_and(|peer_status| {
+                peer_status.leader == Some(leader) && peer_status.term == status.term
+            })
         })
     })
 }

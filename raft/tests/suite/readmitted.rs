@@ -155,7 +155,7 @@ fn the_version_of_the_roster_changes_with_the_roster() {
 /// for the membership.
 #[test]
 fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
-    let takes = |disk, kind| {
+    let accepts_entry = |disk, kind| {
         let place = Place {
             first: Index(1),
             epoch: TERM,
@@ -168,9 +168,15 @@ fn a_new_disk_takes_no_snapshot_with_the_membership_that_it_guesses() {
         node.snapshot(Index(1), TERM);
         node.protocol.snapshot().is_some()
     };
-    assert!(!takes(OwnDisk::replacement(DISK), EntryKind::Command));
-    assert!(takes(OwnDisk::replacement(DISK), EntryKind::Membership));
-    assert!(takes(OwnDisk::initial(DISK), EntryKind::Command));
+    assert!(!accepts_entry(
+        OwnDisk::replacement(DISK),
+        EntryKind::Command
+    ));
+    assert!(accepts_entry(
+        OwnDisk::replacement(DISK),
+        EntryKind::Membership
+    ));
+    assert!(accepts_entry(OwnDisk::initial(DISK), EntryKind::Command));
 }
 
 /// The candidate needs this node's vote. Regression: this node's campaigns went to members that are
@@ -227,15 +233,15 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
     });
     let mut group = Group(nodes.collect());
     let stand = |group: &mut Group, node| {
-        group.stand(node);
+        group.campaign(node);
         group.settle_without(2);
     };
     let leaders = |group: &mut Group| -> Vec<u16> {
-        let leads = |node: &u16| group.node(*node).protocol.status().role == Role::Leader;
-        (1..=4).filter(leads).collect()
+        let is_leader = |node: &u16| group.node(*node).protocol.status().role == Role::Leader;
+        (1..=4).filter(is_leader).collect()
     };
 
-    group.stand(4);
+    group.campaign(4);
     assert_eq!(group.node(4).take_sent(), [], "no candidate has asked it");
     for node in [3, 1] {
         stand(&mut group, node);
@@ -247,6 +253,6 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
     };
     assert_ne!(leader, 4);
     assert_eq!(group.node(leader).protocol.status().commit, Index(4));
-    group.stand(4);
+    group.campaign(4);
     assert_eq!(group.node(4).take_sent(), [], "it is a learner again");
 }

@@ -120,7 +120,7 @@ fn a_request_counts_only_in_the_configurations_in_which_its_sender_votes() {
 
 #[test]
 fn the_sender_of_a_request_counts_once_among_five_voters() {
-    let mut group = Group::led(5);
+    let mut group = Group::with_leader(5);
     let leader = group.node(1);
     assert_eq!(served_after(leader, 2, REQUEST), [0; 0]);
     assert_eq!(served_after(leader, 3, REQUEST), [0; 0]);

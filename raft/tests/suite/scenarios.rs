@@ -12,10 +12,10 @@ fn corpus() -> Corpus<Raft, LogWords> {
 #[test]
 fn a_command_may_have_accents_and_quotes() {
     for command in ["café", "it's", "a\\b"] {
-        let begins = format!("nodes 3\nelect a\npropose a {command}\nuntil converged");
-        let expects = format!("{begins}\nexpect told {command}\nexpect committed 2 {command}");
+        let prelude = format!("nodes 3\nelect a\npropose a {command}\nuntil converged");
+        let expects = format!("{prelude}\nexpect told {command}\nexpect committed 2 {command}");
         play::<Raft, LogWords>(&expects).expect(command);
-        let misses = format!("{begins}\nexpect not told {command}");
+        let misses = format!("{prelude}\nexpect not told {command}");
         play::<Raft, LogWords>(&misses).expect_err(command);
     }
     let shown = r"nodes 3

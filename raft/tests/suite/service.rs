@@ -27,7 +27,7 @@ struct Node<S = KeyValue> {
 
 impl Node {
     fn new(node: u16, limits: Limits) -> Self {
-        Self::of(node, KeyValue::default(), limits)
+        Self::with_machine(node, KeyValue::default(), limits)
     }
 
     fn version(&self) -> u64 {
@@ -41,7 +41,7 @@ impl Node {
 }
 
 impl<S: StateMachine + 'static> Node<S> {
-    fn of(node: u16, machine: S, limits: Limits) -> Self {
+    fn with_machine(node: u16, machine: S, limits: Limits) -> Self {
         Self {
             service: LogService::new(NodeId(node), machine, limits),
             out: Outbox::default(),
@@ -73,7 +73,7 @@ impl<S: StateMachine + 'static> Node<S> {
         proposed
     }
 
-    fn told(&mut self, event: Event) {
+    fn deliver(&mut self, event: Event) {
         self.service.event(Time::ZERO, event, &mut self.out);
     }
 
@@ -84,7 +84,7 @@ impl<S: StateMachine + 'static> Node<S> {
             previous: Epoch::of_term(1),
             kind: EntryKind::Command,
         };
-        self.told(Event::Committed(commands.place(place)));
+        self.deliver(Event::Committed(commands.place(place)));
     }
 }
 
@@ -154,7 +154,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
     let write = leader.proposed();
 
     let mut follower = Node::new(2, limits);
-    follower.told(Event::LeaderChanged {
+    follower.deliver(Event::LeaderChanged {
         epoch: Epoch::of_term(1),
         leader: Some(NodeId(1)),
     });
@@ -167,7 +167,7 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
         follower.out.answers.is_empty(),
         "it asks its protocol first"
     );
-    follower.told(Event::ReadReady {
+    follower.deliver(Event::ReadReady {
         token,
         index: Index(2),
     });
@@ -208,7 +208,7 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
         };
         node.out.requests.clear();
         let (first, epoch) = (Index(5), Epoch::of_term(term));
-        node.told(Event::Appended {
+        node.deliver(Event::Appended {
             token,
             first,
             epoch,
@@ -233,10 +233,10 @@ fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
         leader,
         epoch: Epoch::of_term(term),
     };
-    node.told(leader_changed(Some(NodeId(1)), 1));
+    node.deliver(leader_changed(Some(NodeId(1)), 1));
     node.call(0, Bytes::new());
     let busy = node.call(1, put("more"));
-    node.told(leader_changed(None, 2));
+    node.deliver(leader_changed(None, 2));
     let late_call = node.call(1, put("more"));
     let rejected = |refusal| Answer::Refused(refusal);
     assert_eq!(
@@ -301,7 +301,7 @@ impl StateMachine for Stored {
 /// A client retries a call with an unknown outcome, and would otherwise do so forever.
 #[test]
 fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_session() {
-    let mut node = Node::of(1, Stored, Limits::default());
+    let mut node = Node::with_machine(1, Stored, Limits::default());
     for sequence in [0, 1] {
         node.call(sequence, Bytes::new());
         let before = node.proposed();
@@ -316,7 +316,7 @@ fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_sessio
     else {
         panic!("{:?}", node.out.requests);
     };
-    node.told(Event::Appended {
+    node.deliver(Event::Appended {
         token,
         first: Index(3),
         epoch: Epoch::of_term(1),
@@ -331,10 +331,10 @@ fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_sessio
 #[test]
 fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     let (index, epoch) = (Index(1), Epoch::of_term(1));
-    let mut writer = Node::of(1, Stored, Limits::default());
+    let mut writer = Node::with_machine(1, Stored, Limits::default());
     writer.call(0, Bytes::new());
     let (token, first) = (Token(1), index);
-    writer.told(Event::Appended {
+    writer.deliver(Event::Appended {
         token,
         first,
         epoch,
@@ -342,11 +342,11 @@ fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     let commands = writer.proposed();
     writer.committed(commands);
 
-    let mut reader = Node::of(1, Stored, Limits::default());
+    let mut reader = Node::with_machine(1, Stored, Limits::default());
     let caught_up = Index(2);
     for index in [caught_up, index] {
         assert_eq!(Service::<Raft>::failure(&reader.service), None);
-        reader.told(Event::ReadReady { token, index });
+        reader.deliver(Event::ReadReady { token, index });
     }
     for node in [writer, reader] {
         let failure = Service::<Raft>::failure(&node.service).expect("it stops");
@@ -390,7 +390,7 @@ fn commands_that_are_committed_together_are_one_batch() {
         snapshot_bytes: 1,
         ..Limits::default()
     };
-    let mut node = Node::of(1, Batches::default(), limits);
+    let mut node = Node::with_machine(1, Batches::default(), limits);
     // The last batch holds only a repeated command, which is not applied.
     for sequences in [0..=3, 4..=4, 4..=4] {
         for sequence in sequences {

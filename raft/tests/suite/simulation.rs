@@ -65,8 +65,8 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
-fn operated(options: &mut raft::Options, may_rest: bool) {
-    if may_rest {
+fn operated(options: &mut raft::Options, may_quiesce: bool) {
+    if may_quiesce {
         options.heartbeat = Duration::from_millis(5);
     }
 }
@@ -86,8 +86,8 @@ fn nodes_may_be_replaced_under_faults() {
 /// Under their old IDs, with boot numbers that restart.
 #[test]
 fn nodes_may_lose_their_disks_and_be_readmitted_under_faults() {
-    let adjust = |options: &mut raft::Options, may_rest| {
-        operated(options, may_rest);
+    let adjust = |options: &mut raft::Options, may_quiesce| {
+        operated(options, may_quiesce);
         // Churn could remove the vote of a node that the group needs meanwhile.
         options.unrest.every = 0;
     };
@@ -176,17 +176,17 @@ fn a_leader_shows_healthy_followers_as_active_at_any_time() {
         ..Laboratory::default()
     };
     let mut world = laboratory.world::<Raft>().expect("it starts");
-    let mut looks = 0;
+    let mut observations = 0;
     let end = world.now() + Duration::from_secs(1);
     while world.next().is_some_and(|next| next <= end) {
         world.step().expect("no violation");
         let views = (1..=3).filter_map(|node| world.protocol(NodeId(node))?.view());
         for peer in views.flat_map(|view| view.peers) {
             assert_eq!(peer.active, Some(true), "{peer:?} at {:?}", world.now());
-            looks += 1;
+            observations += 1;
         }
     }
-    assert!(looks > 100, "{looks} looks");
+    assert!(observations > 100, "{observations} looks");
 }
 
 #[cfg(feature = "faults")]
@@ -212,18 +212,18 @@ mod planted {
     #[test]
     fn planted_bugs_are_found_within_their_seeds() {
         let mut survived = Vec::new();
-        for (fault, seeds, least) in BOUNDS {
+        for (fault, seeds, min_failures) in BOUNDS {
             let plant = |options: &mut raft::Options| {
                 options.fault = Some(fault);
             };
-            let finds = (0..seeds).filter_map(|seed| {
+            let failures = (0..seeds).filter_map(|seed| {
                 let outcome = run_with::<Raft>(seed, &Settings::default(), &plant, None);
                 let violation = outcome.violation?;
                 (violation.property != "liveness").then_some((seed, violation.property))
             });
-            let found: Vec<_> = finds.take(least).collect();
-            println!("{fault:?}: {found:?}");
-            if found.len() < least {
+            let violations: Vec<_> = failures.take(min_failures).collect();
+            println!("{fault:?}: {violations:?}");
+            if violations.len() < min_failures {
                 survived.push(fault);
             }
         }

@@ -81,7 +81,7 @@ fn group_with_leader(tune: impl Fn(&mut raft::Config)) -> Group {
         node
     };
     let mut group = Group((1..=3).map(node).collect());
-    group.stand(1);
+    group.campaign(1);
     group.settle(|_, _| {});
     assert_eq!(role_and_term(group.node(1)), (Role::Leader, 1));
     group
@@ -266,7 +266,7 @@ fn repair(leader: &[u64], follower: &[u64]) -> usize {
     };
     let mut group = Group([(1, leader), (2, follower), (3, leader)].map(node).into());
     let mut rejections = 0;
-    group.stand(1);
+    group.campaign(1);
     group.settle(|from, message| {
         rejections += usize::from(from == NodeId(2) && matches!(message, Message::Conflict { .. }));
     });

@@ -17,7 +17,7 @@ fn propose() -> Input<Raft> {
 
 #[test]
 fn an_application_is_woken_for_a_command_when_it_is_committed() {
-    let mut group = Group::led(3);
+    let mut group = Group::with_leader(3);
     let urgent = |group: &mut Group| {
         let events = std::mem::take(&mut group.node(1).events);
         let urgent = events.into_iter().filter(|event| !Raft::can_wait(event));

@@ -29,25 +29,25 @@ const T: Transaction = first(1);
 
 /// A transaction over all nodes, after `deliveries` messages have arrived.
 fn after(nodes: u16, mode: Mode, deliveries: usize) -> Cluster {
-    let mut c = cluster(nodes, mode);
+    let mut cluster = cluster(nodes, mode);
     let all: Vec<u16> = (1..=nodes).collect();
-    c.begin(1, &all);
+    cluster.begin(1, &all);
     for _ in 0..deliveries {
-        let (_, to, _) = c.network[0];
-        c.deliver_to(to);
+        let (_, to, _) = cluster.network[0];
+        cluster.deliver_to(to);
     }
-    c
+    cluster
 }
 
 /// All have voted yes, and the coordinator's pre-commits are in flight.
-fn until_pre_commit(c: &mut Cluster) {
-    let sent = |c: &Cluster| {
-        let mut messages = c.network.iter().map(|(.., message)| message);
+fn until_pre_commit(cluster: &mut Cluster) {
+    let sent = |cluster: &Cluster| {
+        let mut messages = cluster.network.iter().map(|(.., message)| message);
         messages.any(|message| matches!(message, Message::PreCommit { .. }))
     };
-    while !sent(c) {
-        let (_, to, _) = c.network[0];
-        c.deliver_to(to);
+    while !sent(cluster) {
+        let (_, to, _) = cluster.network[0];
+        cluster.deliver_to(to);
     }
 }
 
@@ -60,38 +60,41 @@ fn length(nodes: u16, mode: Mode) -> usize {
 
 /// `node` times out while `down` are silent. It campaigns, and waits for their reports until its
 /// timer fires.
-fn campaign(c: &mut Cluster, node: u16, down: &[u16]) {
-    c.expire(node, Timer::Participant(T));
-    c.settle_without(down);
+fn campaign(cluster: &mut Cluster, node: u16, down: &[u16]) {
+    cluster.expire(node, Timer::Participant(T));
+    cluster.settle_without(down);
     // Once for the reports of the silent nodes, once for their acknowledgements.
     for _ in 0..2 {
-        c.expire(node, Timer::Election(T));
-        c.settle_without(down);
+        cluster.expire(node, Timer::Election(T));
+        cluster.settle_without(down);
     }
 }
 
-fn outcomes(c: &mut Cluster, nodes: &[u16]) -> BTreeSet<Option<Outcome>> {
-    nodes.iter().map(|node| c.outcome(*node, T)).collect()
+fn outcomes(cluster: &mut Cluster, nodes: &[u16]) -> BTreeSet<Option<Outcome>> {
+    nodes.iter().map(|node| cluster.outcome(*node, T)).collect()
 }
 
-fn holds(c: &mut Cluster, node: u16, record: impl Fn(&Record) -> bool) -> bool {
-    c.node(node).disk.values().any(record)
+fn has_record(cluster: &mut Cluster, node: u16, record: impl Fn(&Record) -> bool) -> bool {
+    cluster.node(node).disk.values().any(record)
 }
 
 /// A coordinator that still waits for votes may abort \[Skeen81\]: a missing vote counts as no.
 #[test]
 fn a_missing_vote_aborts_in_time() {
     for mode in MODES {
-        let mut c = cluster(3, mode);
-        c.silent = vec![3];
-        c.begin(1, &[1, 2, 3]);
-        c.settle();
-        assert_eq!(c.answer(1), None);
-        c.expire(1, Timer::Coordinator(T));
-        c.settle();
-        let late = AbortReason::Timeout { node: NodeId(3) };
-        assert_eq!(c.answer(1), Some((Outcome::Abort, late)));
-        assert_eq!(outcomes(&mut c, &[1, 2, 3]), [Some(Outcome::Abort)].into());
+        let mut cluster = cluster(3, mode);
+        cluster.silent = vec![3];
+        cluster.begin(1, &[1, 2, 3]);
+        cluster.settle();
+        assert_eq!(cluster.answer(1), None);
+        cluster.expire(1, Timer::Coordinator(T));
+        cluster.settle();
+        let timeout = AbortReason::Timeout { node: NodeId(3) };
+        assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout)));
+        assert_eq!(
+            outcomes(&mut cluster, &[1, 2, 3]),
+            [Some(Outcome::Abort)].into()
+        );
     }
 }
 
@@ -101,15 +104,15 @@ fn a_missing_vote_aborts_in_time() {
 fn no_site_commits_while_another_is_uncertain() {
     for nodes in [2, 3, 5] {
         for deliveries in 0..=length(nodes, Mode::Classic) {
-            let mut c = after(nodes, Mode::Classic, deliveries);
+            let mut cluster = after(nodes, Mode::Classic, deliveries);
             let committed = |r: &Record| {
                 matches!(r, Record::Committed { .. })
                     || matches!(r, Record::Decided { outcome, .. } if *outcome == Outcome::Commit)
             };
             let ready = |r: &Record| matches!(r, Record::Attempted { .. });
-            let somebody = (1..=nodes).any(|node| holds(&mut c, node, committed));
-            let all = (1..=nodes).all(|node| holds(&mut c, node, ready));
-            assert!(!somebody || all, "after {deliveries} messages");
+            let any_committed = (1..=nodes).any(|node| has_record(&mut cluster, node, committed));
+            let all = (1..=nodes).all(|node| has_record(&mut cluster, node, ready));
+            assert!(!any_committed || all, "after {deliveries} messages");
         }
     }
 }
@@ -119,38 +122,42 @@ fn no_site_commits_while_another_is_uncertain() {
 #[test]
 fn survivors_end_it_whenever_the_coordinator_dies() {
     for mode in MODES {
-        let mut ended = BTreeSet::new();
+        let mut final_outcomes = BTreeSet::new();
         for deliveries in 0..=length(3, mode) {
-            let mut c = after(3, mode, deliveries);
-            c.settle_without(&[1]);
+            let mut cluster = after(3, mode, deliveries);
+            cluster.settle_without(&[1]);
             for node in [2, 3, 2] {
-                campaign(&mut c, node, &[1]);
+                campaign(&mut cluster, node, &[1]);
             }
             for node in [2, 3] {
-                let in_doubt = c.node(node).protocol.status().in_doubt;
+                let in_doubt = cluster.node(node).protocol.status().in_doubt;
                 assert_eq!(in_doubt, [], "{mode:?} after {deliveries}");
                 // A participant that was asked knows the outcome.
-                let asked = !c.node(node).events.is_empty();
+                let was_asked = !cluster.node(node).events.is_empty();
                 assert_eq!(
-                    c.outcome(node, T).is_some(),
-                    asked,
+                    cluster.outcome(node, T).is_some(),
+                    was_asked,
                     "{mode:?} after {deliveries}"
                 );
             }
-            let told = outcomes(&mut c, &[2, 3]).into_iter().flatten();
-            ended.extend(told);
+            let reported = outcomes(&mut cluster, &[2, 3]).into_iter().flatten();
+            final_outcomes.extend(reported);
             // Node 1 restarts, inquires, and reaches the same outcome.
-            c.crash(1);
-            c.settle();
-            campaign(&mut c, 1, &[]);
-            let all = outcomes(&mut c, &[1, 2, 3]);
+            cluster.crash(1);
+            cluster.settle();
+            campaign(&mut cluster, 1, &[]);
+            let all = outcomes(&mut cluster, &[1, 2, 3]);
             let different: BTreeSet<_> = all.into_iter().flatten().collect();
             assert!(
                 different.len() <= 1,
                 "{mode:?} after {deliveries}: {different:?}"
             );
         }
-        assert_eq!(ended, [Outcome::Commit, Outcome::Abort].into(), "{mode:?}");
+        assert_eq!(
+            final_outcomes,
+            [Outcome::Commit, Outcome::Abort].into(),
+            "{mode:?}"
+        );
     }
 }
 
@@ -159,14 +166,14 @@ fn survivors_end_it_whenever_the_coordinator_dies() {
 #[test]
 fn survivors_commit_if_one_of_them_was_ready() {
     for (ready, outcome) in [(&[][..], Outcome::Abort), (&[3], Outcome::Commit)] {
-        let mut c = cluster(4, Mode::Classic);
-        c.begin(1, &[2, 3, 4]);
-        until_pre_commit(&mut c);
+        let mut cluster = cluster(4, Mode::Classic);
+        cluster.begin(1, &[2, 3, 4]);
+        until_pre_commit(&mut cluster);
         for node in ready {
-            c.deliver_to(*node);
+            cluster.deliver_to(*node);
         }
-        campaign(&mut c, 2, &[1]);
-        assert_eq!(outcomes(&mut c, &[2, 3, 4]), [Some(outcome)].into());
+        campaign(&mut cluster, 2, &[1]);
+        assert_eq!(outcomes(&mut cluster, &[2, 3, 4]), [Some(outcome)].into());
     }
 }
 
@@ -176,59 +183,65 @@ fn survivors_commit_if_one_of_them_was_ready() {
 #[test]
 fn a_participant_that_failed_ready_or_not_asks_when_it_is_back() {
     for delivered in [false, true] {
-        let mut c = cluster(3, Mode::Classic);
-        c.begin(1, &[1, 2, 3]);
-        until_pre_commit(&mut c);
+        let mut cluster = cluster(3, Mode::Classic);
+        cluster.begin(1, &[1, 2, 3]);
+        until_pre_commit(&mut cluster);
         if delivered {
-            c.deliver_to(3);
+            cluster.deliver_to(3);
         }
-        c.settle_without(&[3]);
-        c.expire(1, Timer::Coordinator(T));
-        c.settle_without(&[3]);
-        assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
-        c.crash(3);
-        assert_eq!(c.outcome(3, T), None, "nobody has told it");
-        c.settle();
-        campaign(&mut c, 3, &[]);
-        assert_eq!(c.outcome(3, T), Some(Outcome::Commit));
+        cluster.settle_without(&[3]);
+        cluster.expire(1, Timer::Coordinator(T));
+        cluster.settle_without(&[3]);
+        assert_eq!(
+            cluster.answer(1),
+            Some((Outcome::Commit, AbortReason::None))
+        );
+        cluster.crash(3);
+        assert_eq!(cluster.outcome(3, T), None, "nobody has told it");
+        cluster.settle();
+        campaign(&mut cluster, 3, &[]);
+        assert_eq!(cluster.outcome(3, T), Some(Outcome::Commit));
     }
 }
 
 /// After a total failure \[Skeen81\] the first ones back wait for the last to fail: TH-11.
 #[test]
 fn after_a_total_failure_no_site_decides_before_all_are_back() {
-    let mut c = cluster(4, Mode::Classic);
-    c.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut c);
+    let mut cluster = cluster(4, Mode::Classic);
+    cluster.begin(1, &[2, 3, 4]);
+    until_pre_commit(&mut cluster);
     // Node 4 alone learns that all have voted yes. Then all nodes fail.
-    c.deliver_to(4);
-    c.network.clear();
+    cluster.deliver_to(4);
+    cluster.network.clear();
     for node in [2, 3] {
-        c.crash(node);
-        campaign(&mut c, node, &[1, 4]);
-        assert_eq!(c.outcome(node, T), None);
-        let events = &c.node(node).events;
+        cluster.crash(node);
+        campaign(&mut cluster, node, &[1, 4]);
+        assert_eq!(cluster.outcome(node, T), None);
+        let events = &cluster.node(node).events;
         assert!(
             events
                 .iter()
                 .any(|event| matches!(event, Event::Blocked { .. }))
         );
     }
-    c.crash(4);
-    campaign(&mut c, 2, &[1]);
-    assert_eq!(outcomes(&mut c, &[2, 3, 4]), [Some(Outcome::Commit)].into());
+    cluster.crash(4);
+    campaign(&mut cluster, 2, &[1]);
+    assert_eq!(
+        outcomes(&mut cluster, &[2, 3, 4]),
+        [Some(Outcome::Commit)].into()
+    );
 }
 
 /// A partition in the second phase: node 2 is ready and alone with the coordinator, 3 and 4 are not.
 fn divided(mode: Mode) -> Cluster {
-    let mut c = cluster(4, mode);
-    c.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut c);
-    c.deliver_to(2);
-    c.network.clear();
-    campaign(&mut c, 3, &[1, 2]);
-    campaign(&mut c, 2, &[1, 3, 4]);
-    c
+    let mut cluster = cluster(4, mode);
+    cluster.begin(1, &[2, 3, 4]);
+    until_pre_commit(&mut cluster);
+    cluster.deliver_to(2);
+    cluster.network.clear();
+    campaign(&mut cluster, 3, &[1, 2]);
+    campaign(&mut cluster, 2, &[1, 3, 4]);
+    cluster
 }
 
 /// No protocol that never blocks survives a partition \[SkeenStonebraker83\]: TH-04. Each side
@@ -243,16 +256,19 @@ fn a_partition_divides_classic_mode() {
 /// for, and terminates the transaction when they are reachable again.
 #[test]
 fn a_partition_blocks_the_minority_of_quorum_mode() {
-    let mut c = divided(Mode::Quorum);
-    assert_eq!(outcomes(&mut c, &[3, 4]), [Some(Outcome::Abort)].into());
-    assert_eq!(c.outcome(2, T), None);
-    let waits = c.node(2).events.iter().find_map(|event| match event {
+    let mut cluster = divided(Mode::Quorum);
+    assert_eq!(
+        outcomes(&mut cluster, &[3, 4]),
+        [Some(Outcome::Abort)].into()
+    );
+    assert_eq!(cluster.outcome(2, T), None);
+    let blocked_on = cluster.node(2).events.iter().find_map(|event| match event {
         Event::Blocked { waiting_for, .. } => Some(waiting_for.clone()),
         _ => None,
     });
-    assert_eq!(waits, Some(vec![NodeId(3), NodeId(4)]));
-    campaign(&mut c, 2, &[1]);
-    assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
+    assert_eq!(blocked_on, Some(vec![NodeId(3), NodeId(4)]));
+    campaign(&mut cluster, 2, &[1]);
+    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
 }
 
 /// The first half of E3PC's safety \[KeidarDolev98\]: a site persists the election before it
@@ -260,17 +276,17 @@ fn a_partition_blocks_the_minority_of_quorum_mode() {
 /// cannot commit: TH-16.
 #[test]
 fn a_node_that_has_reported_rejects_older_attempts() {
-    let mut c = cluster(4, Mode::Quorum);
-    c.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut c);
-    let old: Vec<_> = c.network.drain(..).collect();
-    c.expire(3, Timer::Participant(T));
-    while c.deliver_to(4) {}
+    let mut cluster = cluster(4, Mode::Quorum);
+    cluster.begin(1, &[2, 3, 4]);
+    until_pre_commit(&mut cluster);
+    let old: Vec<_> = cluster.network.drain(..).collect();
+    cluster.expire(3, Timer::Participant(T));
+    while cluster.deliver_to(4) {}
     let epoch = Epoch {
         round: 2,
         node: NodeId(3),
     };
-    let reports = c
+    let reports = cluster
         .network
         .iter()
         .filter_map(|(from, _, message)| match message {
@@ -282,10 +298,10 @@ fn a_node_that_has_reported_rejects_older_attempts() {
         transaction: T,
         epoch,
     };
-    assert!(holds(&mut c, 4, |record| *record == stored));
-    c.network.retain(|(from, ..)| *from == 4);
+    assert!(has_record(&mut cluster, 4, |record| *record == stored));
+    cluster.network.retain(|(from, ..)| *from == 4);
     for (from, to, message) in old.into_iter().filter(|(_, to, _)| *to >= 3) {
-        c.input(
+        cluster.input(
             to,
             Input::Receive {
                 from: NodeId(from),
@@ -293,14 +309,20 @@ fn a_node_that_has_reported_rejects_older_attempts() {
             },
         );
     }
-    let rejected = c.network.iter().filter(|(_, to, message)| {
+    let rejected = cluster.network.iter().filter(|(_, to, message)| {
         *to == 1 && matches!(message, Message::Refuse { elected, .. } if *elected == epoch)
     });
     assert_eq!(rejected.count(), 2);
-    c.settle_without(&[2]);
-    campaign(&mut c, 3, &[2]);
-    assert_eq!(outcomes(&mut c, &[3, 4]), [Some(Outcome::Abort)].into());
-    assert_eq!(c.answer(1), Some((Outcome::Abort, AbortReason::Recovery)));
+    cluster.settle_without(&[2]);
+    campaign(&mut cluster, 3, &[2]);
+    assert_eq!(
+        outcomes(&mut cluster, &[3, 4]),
+        [Some(Outcome::Abort)].into()
+    );
+    assert_eq!(
+        cluster.answer(1),
+        Some((Outcome::Abort, AbortReason::Recovery))
+    );
 }
 
 /// The increased resilience of E3PC \[KeidarDolev98\]: however many elections were interrupted, and
@@ -309,37 +331,37 @@ fn a_node_that_has_reported_rejects_older_attempts() {
 fn a_connected_quorum_decides_after_any_cascade_of_failures() {
     let mut decided = BTreeSet::new();
     for steps in 0..128_u32 {
-        let mut c = cluster(5, Mode::Quorum);
-        c.begin(1, &[1, 2, 3, 4, 5]);
-        until_pre_commit(&mut c);
+        let mut cluster = cluster(5, Mode::Quorum);
+        cluster.begin(1, &[1, 2, 3, 4, 5]);
+        until_pre_commit(&mut cluster);
         if steps & 64 > 0 {
             // Only two sites are pre-committed, which is not a quorum.
-            c.deliver_to(5);
+            cluster.deliver_to(5);
         }
-        c.network.clear();
+        cluster.network.clear();
         // Two bits per candidate select the step at which it is cut off.
         for (candidate, bits) in [(2, 0), (3, 2), (4, 4)] {
-            c.expire(candidate, Timer::Participant(T));
+            cluster.expire(candidate, Timer::Participant(T));
             for _ in 0..(steps >> bits & 3) * 3 {
-                let Some((_, to, _)) = c.network.first().cloned() else {
+                let Some((_, to, _)) = cluster.network.first().cloned() else {
                     break;
                 };
-                c.deliver_to(to);
+                cluster.deliver_to(to);
             }
-            c.network.clear();
+            cluster.network.clear();
         }
         // Nodes 2, 3 and 5 reconnect.
-        let apart = [1, 4];
+        let partition = [1, 4];
         for candidate in [5, 3, 2] {
-            campaign(&mut c, candidate, &apart);
+            campaign(&mut cluster, candidate, &partition);
         }
-        let ended = outcomes(&mut c, &[2, 3, 5]);
-        assert_eq!(ended.len(), 1, "{steps:b}: {ended:?}");
-        assert!(!ended.contains(&None), "{steps:b}: blocked");
-        decided.extend(ended);
+        let final_outcomes = outcomes(&mut cluster, &[2, 3, 5]);
+        assert_eq!(final_outcomes.len(), 1, "{steps:b}: {final_outcomes:?}");
+        assert!(!final_outcomes.contains(&None), "{steps:b}: blocked");
+        decided.extend(final_outcomes);
     }
-    let both = [Some(Outcome::Commit), Some(Outcome::Abort)];
-    assert_eq!(decided, both.into(), "the same every time");
+    let both_outcomes = [Some(Outcome::Commit), Some(Outcome::Abort)];
+    assert_eq!(decided, both_outcomes.into(), "the same every time");
 }
 
 /// The second half: among a quorum's reports, the newest attempt counts, as the newest acceptance
@@ -347,23 +369,26 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
 /// it.
 #[test]
 fn the_newest_attempt_in_a_quorum_counts() {
-    let mut c = cluster(4, Mode::Quorum);
-    c.begin(1, &[2, 3, 4]);
-    until_pre_commit(&mut c);
+    let mut cluster = cluster(4, Mode::Quorum);
+    cluster.begin(1, &[2, 3, 4]);
+    until_pre_commit(&mut cluster);
     // Node 2 is ready to commit; 3 is elected by 4 and itself, and is ready to abort alone.
-    c.deliver_to(2);
-    c.network.clear();
-    c.expire(3, Timer::Participant(T));
-    while c.deliver_to(4) {}
-    while c.deliver_to(3) {}
-    c.network.clear();
-    c.expire(3, Timer::Election(T));
-    c.network.clear();
+    cluster.deliver_to(2);
+    cluster.network.clear();
+    cluster.expire(3, Timer::Participant(T));
+    while cluster.deliver_to(4) {}
+    while cluster.deliver_to(3) {}
+    cluster.network.clear();
+    cluster.expire(3, Timer::Election(T));
+    cluster.network.clear();
     let newest = |record: &Record| matches!(record, Record::Attempted { outcome, .. } if *outcome == Outcome::Abort);
-    assert!(holds(&mut c, 3, newest) && !holds(&mut c, 4, newest));
-    campaign(&mut c, 2, &[1, 4]);
-    campaign(&mut c, 2, &[1, 4]);
-    assert_eq!(outcomes(&mut c, &[2, 3]), [Some(Outcome::Abort)].into());
+    assert!(has_record(&mut cluster, 3, newest) && !has_record(&mut cluster, 4, newest));
+    campaign(&mut cluster, 2, &[1, 4]);
+    campaign(&mut cluster, 2, &[1, 4]);
+    assert_eq!(
+        outcomes(&mut cluster, &[2, 3]),
+        [Some(Outcome::Abort)].into()
+    );
 }
 
 /// After a crash, a transaction that the resource holds prepared without a vote is aborted. One
@@ -371,24 +396,24 @@ fn the_newest_attempt_in_a_quorum_counts() {
 #[test]
 fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
     for mode in MODES {
-        let mut c = cluster(2, mode);
-        c.slow = vec![2];
-        c.begin(1, &[1, 2]);
-        c.settle();
+        let mut cluster = cluster(2, mode);
+        cluster.slow = vec![2];
+        cluster.begin(1, &[1, 2]);
+        cluster.settle();
         let transactions = vec![T, first(9)];
-        c.node(2).events.clear();
-        c.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(c.outcome(2, T), Some(Outcome::Commit));
-        assert_eq!(c.outcome(2, first(9)), Some(Outcome::Abort));
+        cluster.node(2).events.clear();
+        cluster.ask(2, Request::FoundPrepared { transactions });
+        assert_eq!(cluster.outcome(2, T), Some(Outcome::Commit));
+        assert_eq!(cluster.outcome(2, first(9)), Some(Outcome::Abort));
         // Aborted here, and prepared by a database that was slower than that.
-        c.refusing = vec![1];
-        c.begin(2, &[1, 2]);
-        c.settle();
+        cluster.refusing = vec![1];
+        cluster.begin(2, &[1, 2]);
+        cluster.settle();
         let second = Transaction { sequence: 2, ..T };
-        c.node(2).events.clear();
+        cluster.node(2).events.clear();
         let transactions = vec![second];
-        c.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(c.outcome(2, second), Some(Outcome::Abort));
+        cluster.ask(2, Request::FoundPrepared { transactions });
+        assert_eq!(cluster.outcome(2, second), Some(Outcome::Abort));
     }
 }
 
@@ -397,34 +422,34 @@ fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
 #[test]
 fn a_commit_that_is_prepared_again_is_committed_again() {
     for mode in MODES {
-        let mut c = cluster(3, mode);
+        let mut cluster = cluster(3, mode);
         // Node 3 does not confirm the first, so the others remember everything since.
-        c.slow = vec![3];
-        c.begin(1, &[2, 3]);
-        c.settle();
-        c.begin(2, &[1, 2]);
-        c.settle();
+        cluster.slow = vec![3];
+        cluster.begin(1, &[2, 3]);
+        cluster.settle();
+        cluster.begin(2, &[1, 2]);
+        cluster.settle();
         let state = Bytes::from_static(b"both");
-        c.ask(2, Request::Checkpoint { state });
-        c.node(2).events.clear();
+        cluster.ask(2, Request::Checkpoint { state });
+        cluster.node(2).events.clear();
         let second = Transaction { sequence: 2, ..T };
         let transactions = vec![second];
-        c.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(c.outcome(2, second), Some(Outcome::Commit));
+        cluster.ask(2, Request::FoundPrepared { transactions });
+        assert_eq!(cluster.outcome(2, second), Some(Outcome::Commit));
     }
 }
 
 /// A resource that gets an outcome twice acknowledges it twice, which has no effect.
 #[test]
 fn done_may_be_sent_twice() {
-    let mut c = cluster(2, Mode::Classic);
-    c.begin(1, &[1, 2]);
-    c.settle();
+    let mut cluster = cluster(2, Mode::Classic);
+    cluster.begin(1, &[1, 2]);
+    cluster.settle();
     let (transaction, kept) = (T, Kept::Log);
-    c.ask(2, Request::Done { transaction, kept });
-    c.settle();
-    assert_eq!(c.outcome(2, T), Some(Outcome::Commit));
-    assert_eq!(c.node(1).protocol.status().live, 0);
+    cluster.ask(2, Request::Done { transaction, kept });
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, T), Some(Outcome::Commit));
+    assert_eq!(cluster.node(1).protocol.status().live, 0);
 }
 
 /// Every kind of message and record round-trips through its encoding.

@@ -17,42 +17,42 @@ const T: Transaction = first(1);
 /// The resource of node 2 receives the abort, and the coordinator remembers the transaction until
 /// that resource has responded.
 #[track_caller]
-fn is_acknowledged_when_the_resource_has_responded(c: &mut Cluster) {
-    c.expire(1, Timer::Coordinator(T));
-    c.settle();
-    assert_eq!(c.outcome(2, T), Some(Outcome::Abort));
-    assert_eq!(c.node(1).protocol.status().live, 1);
+fn is_acknowledged_when_the_resource_has_responded(cluster: &mut Cluster) {
+    cluster.expire(1, Timer::Coordinator(T));
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, T), Some(Outcome::Abort));
+    assert_eq!(cluster.node(1).protocol.status().live, 1);
     let (transaction, kept) = (T, Kept::Resource);
-    c.ask(2, Request::Done { transaction, kept });
-    c.settle();
-    assert_eq!(c.node(1).protocol.status().live, 0);
+    cluster.ask(2, Request::Done { transaction, kept });
+    cluster.settle();
+    assert_eq!(cluster.node(1).protocol.status().live, 0);
 }
 
 /// The node was killed when its database had prepared the work, and before its own log had the vote.
 #[test]
 fn an_abort_of_an_unlogged_transaction_is_not_acknowledged_before_the_resource_responds() {
-    let mut c = Cluster::new(3, &Options::default());
-    (c.slow, c.silent) = (vec![2], vec![2]);
-    c.begin(1, &[2, 3]);
-    c.settle();
-    c.crash(2);
-    c.ask(1, Request::Abort { transaction: T });
-    c.settle();
-    is_acknowledged_when_the_resource_has_responded(&mut c);
+    let mut cluster = Cluster::new(3, &Options::default());
+    (cluster.slow, cluster.silent) = (vec![2], vec![2]);
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
+    cluster.crash(2);
+    cluster.ask(1, Request::Abort { transaction: T });
+    cluster.settle();
+    is_acknowledged_when_the_resource_has_responded(&mut cluster);
 }
 
 /// A transaction that has finished everywhere is neither retained nor delivered again.
 #[test]
 fn an_abort_that_all_have_applied_is_not_delivered_again() {
-    let mut c = Cluster::new(3, &Options::default());
-    c.refusing = vec![3];
-    c.begin(1, &[2, 3]);
-    c.settle();
-    c.refusing.clear();
-    c.begin(2, &[2, 3]);
-    c.settle();
-    c.crash(2);
-    assert_eq!(c.outcome(2, T), None);
+    let mut cluster = Cluster::new(3, &Options::default());
+    cluster.refusing = vec![3];
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
+    cluster.refusing.clear();
+    cluster.begin(2, &[2, 3]);
+    cluster.settle();
+    cluster.crash(2);
+    assert_eq!(cluster.outcome(2, T), None);
 }
 
 /// A read-only participant holds no locks, however long it cannot reach a quorum.
@@ -62,61 +62,64 @@ fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
         mode: Mode::Quorum,
         ..Options::default()
     };
-    let mut c = Cluster::new(3, &options);
-    c.silent = vec![2, 3];
-    c.begin(1, &[2, 3]);
-    c.settle();
+    let mut cluster = Cluster::new(3, &options);
+    cluster.silent = vec![2, 3];
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
     for (node, vote, count) in [
         (2, Vote::Yes { redo: "it".into() }, 1),
         (3, Vote::ReadOnly, 0),
     ] {
         let transaction = T;
-        c.ask(node, Request::Vote { transaction, vote });
-        c.network.clear();
-        let unresolved = c
+        cluster.ask(node, Request::Vote { transaction, vote });
+        cluster.network.clear();
+        let unresolved = cluster
             .node(node)
             .protocol
             .unresolved()
             .expect("it may have some");
         assert_eq!(unresolved.in_doubt, count);
         assert_eq!(unresolved.since.is_some(), count > 0);
-        assert_eq!(c.node(node).protocol.status().in_doubt.len(), 1);
+        assert_eq!(cluster.node(node).protocol.status().in_doubt.len(), 1);
     }
 }
 
 /// Without a node to wait for, an operator would be asked to look at the resource.
 #[test]
 fn the_only_participant_waits_for_its_coordinator() {
-    let mut c = Cluster::new(2, &Options::default());
-    c.silent = vec![2];
-    c.begin(1, &[2]);
-    c.settle();
+    let mut cluster = Cluster::new(2, &Options::default());
+    cluster.silent = vec![2];
+    cluster.begin(1, &[2]);
+    cluster.settle();
     let (transaction, vote) = (T, Vote::Yes { redo: "it".into() });
-    c.ask(2, Request::Vote { transaction, vote });
-    let in_doubt = c.node(2).protocol.status().in_doubt;
+    cluster.ask(2, Request::Vote { transaction, vote });
+    let in_doubt = cluster.node(2).protocol.status().in_doubt;
     assert_eq!(in_doubt, [(T, vec![NodeId(1)])]);
 }
 
 /// A coordinator that is also a participant has restarted, and the others may still commit.
 #[test]
 fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
-    let mut c = Cluster::new(3, &Options::default());
-    c.begin(1, &[1, 2, 3]);
+    let mut cluster = Cluster::new(3, &Options::default());
+    cluster.begin(1, &[1, 2, 3]);
     // Their votes arrive, and the pre-commits; the acknowledgements are lost.
     for node in [2, 3, 1, 1, 2, 3] {
-        c.deliver_to(node);
+        cluster.deliver_to(node);
     }
-    c.network.clear();
-    c.crash(1);
+    cluster.network.clear();
+    cluster.crash(1);
     let (token, transaction) = (Token(2), T);
-    c.ask(1, Request::Inquire { token, transaction });
-    c.settle();
+    cluster.ask(1, Request::Inquire { token, transaction });
+    cluster.settle();
     let forgotten = Event::Forgotten { token, transaction };
-    assert!(!c.node(1).events.contains(&forgotten));
-    assert_eq!(c.answer(2), None);
-    c.expire(2, Timer::Participant(T));
-    c.settle();
-    assert_eq!(c.answer(2), Some((Outcome::Commit, AbortReason::None)));
+    assert!(!cluster.node(1).events.contains(&forgotten));
+    assert_eq!(cluster.answer(2), None);
+    cluster.expire(2, Timer::Participant(T));
+    cluster.settle();
+    assert_eq!(
+        cluster.answer(2),
+        Some((Outcome::Commit, AbortReason::None))
+    );
 }
 
 /// Two participants need each other, and one was cut off or down. Each election that fails doubles the time until the next one.
@@ -138,28 +141,28 @@ fn a_participant_that_is_back_is_asked_as_soon_as_at_first() {
         (Some(3), 1, next),
         (None, 1, restarted),
     ] {
-        let mut c = Cluster::new(3, &options);
-        c.begin(1, &[2, 3]);
-        c.deliver_to(2);
-        c.network.clear();
+        let mut cluster = Cluster::new(3, &options);
+        cluster.begin(1, &[2, 3]);
+        cluster.deliver_to(2);
+        cluster.network.clear();
         if let Some(lost) = lost {
-            c.input(2, Input::Unreachable(NodeId(lost)));
+            cluster.input(2, Input::Unreachable(NodeId(lost)));
         }
         for _ in 0..8 {
-            c.expire(2, Timer::Participant(T));
-            c.expire(2, Timer::Election(T));
-            c.network.clear();
+            cluster.expire(2, Timer::Participant(T));
+            cluster.expire(2, Timer::Election(T));
+            cluster.network.clear();
         }
-        let mut effects = Effects::new(c.node(2).last());
+        let mut effects = Effects::new(cluster.node(2).last());
         let from = NodeId(from);
         let input = Input::Receive { from, message };
-        let protocol = &mut c.node(2).protocol;
+        let protocol = &mut cluster.node(2).protocol;
         protocol.handle(Time::ZERO, input, &mut effects);
         let mut timers = effects.take_timers();
         let timer = timers.find(|(timer, _)| *timer == Timer::Participant(T));
         let wait = timer.and_then(|(_, after)| after).expect("it is set");
-        let long = (options.votes + options.bound * 4) * 2;
-        assert!(*wait.end() < long, "{wait:?}");
+        let long_wait = (options.votes + options.bound * 4) * 2;
+        assert!(*wait.end() < long_wait, "{wait:?}");
     }
 }
 
@@ -167,24 +170,24 @@ fn a_participant_that_is_back_is_asked_as_soon_as_at_first() {
 /// compare outcomes before they forget the transaction.
 #[test]
 fn sites_that_were_divided_notice_it_when_they_settle() {
-    let mut c = Cluster::new(3, &Options::default());
-    c.overlooked = vec!["ac1_agreement"];
-    c.begin(1, &[2, 3]);
+    let mut cluster = Cluster::new(3, &Options::default());
+    cluster.overlooked = vec!["ac1_agreement"];
+    cluster.begin(1, &[2, 3]);
     // Both have voted yes, and the pre-commit reaches node 2 alone.
     for node in [2, 3, 1, 1, 2] {
-        c.deliver_to(node);
+        cluster.deliver_to(node);
     }
-    c.network.clear();
+    cluster.network.clear();
     for (node, outcome) in [(2, Outcome::Commit), (3, Outcome::Abort)] {
-        c.expire(node, Timer::Participant(T));
-        c.expire(node, Timer::Election(T));
-        c.network.clear();
-        assert_eq!(c.outcome(node, T), Some(outcome));
+        cluster.expire(node, Timer::Participant(T));
+        cluster.expire(node, Timer::Election(T));
+        cluster.network.clear();
+        assert_eq!(cluster.outcome(node, T), Some(outcome));
     }
-    c.crash(1);
-    c.settle();
-    c.expire(2, Timer::Participant(T));
-    c.settle();
-    let rejected = c.node(3).protocol.status().refused;
+    cluster.crash(1);
+    cluster.settle();
+    cluster.expire(2, Timer::Participant(T));
+    cluster.settle();
+    let rejected = cluster.node(3).protocol.status().refused;
     assert_eq!(rejected.reversed_outcomes, 1);
 }

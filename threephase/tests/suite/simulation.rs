@@ -27,7 +27,7 @@ fn force(options: &mut Options, mode: Mode) {
     }
 }
 
-fn holds(mode: Mode, seeds: std::ops::Range<u64>, kinds: usize) {
+fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, kinds: usize) {
     let sum = hold::<ThreePhase>(seeds, &Settings::default(), &|options| force(options, mode));
     sum.assert_busy(kinds, 5_000);
 }
@@ -35,18 +35,18 @@ fn holds(mode: Mode, seeds: std::ops::Range<u64>, kinds: usize) {
 /// AC1 to AC5 in a synchronous network whose nodes crash and restart.
 #[test]
 fn classic_mode_holds_inside_its_assumptions() {
-    holds(Mode::Classic, 0..250, 8);
+    assert_invariants(Mode::Classic, 0..250, 8);
 }
 
 #[test]
 fn classic_mode_holds_inside_its_assumptions_on_more_seeds() {
-    holds(Mode::Classic, 250..500, 8);
+    assert_invariants(Mode::Classic, 250..500, 8);
 }
 
 /// AC1 to AC5 whatever the network does.
 #[test]
 fn quorum_mode_holds_under_partitions_and_any_delay() {
-    holds(Mode::Quorum, 0..500, 12);
+    assert_invariants(Mode::Quorum, 0..500, 12);
 }
 
 /// TH-04: the partition that breaks three-phase commit is found, and reported as expected.
@@ -80,13 +80,13 @@ fn quorum_mode_ends_although_its_bound_is_too_short() {
     };
     // Regression: seed 653 did not terminate when every election had the same timeout.
     for seed in (0..20).chain([653]) {
-        let hasty = |options: &mut Options| {
+        let short_timeouts = |options: &mut Options| {
             force(options, Mode::Quorum);
             options.bound = std::time::Duration::from_millis(5);
             options.votes = std::time::Duration::from_millis(40);
             options.eager = true;
         };
-        let outcome = run_with::<ThreePhase>(seed, &settings, &hasty, None);
+        let outcome = run_with::<ThreePhase>(seed, &settings, &short_timeouts, None);
         let violation = outcome.violation;
         assert!(violation.is_none(), "seed {seed}: {violation:?}");
     }
@@ -141,10 +141,10 @@ mod planted {
                 force(options, mode);
                 options.fault = Some(fault);
             };
-            let found = first_violation::<ThreePhase>(0..seeds, &Settings::default(), &plant);
-            println!("{fault:?}: {found:?}");
+            let violation = first_violation::<ThreePhase>(0..seeds, &Settings::default(), &plant);
+            println!("{fault:?}: {violation:?}");
             assert!(
-                found.is_some() || seeds == 0,
+                violation.is_some() || seeds == 0,
                 "{fault:?} survived {seeds} seeds"
             );
         }

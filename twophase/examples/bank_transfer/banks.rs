@@ -1,6 +1,6 @@
 //! A bank for each kind of database: one account, and a table of completed payments.
 
-use super::Anything;
+use super::AnyResult;
 use bytes::Bytes;
 use consensus_core::ClusterId;
 use std::{error::Error, time::Duration};
@@ -92,7 +92,7 @@ fn report(problems: impl Fn() -> Vec<String> + Send + 'static) {
 }
 
 /// A bank in PostgreSQL.
-pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> Anything<Postgres> {
+pub(crate) async fn postgres(database: &str, cluster: ClusterId) -> AnyResult<Postgres> {
     const SCHEMA: &str = "
         CREATE TABLE account (id integer PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
         CREATE TABLE payment (name text PRIMARY KEY, amount bigint NOT NULL);
@@ -133,7 +133,7 @@ pub(crate) use with_mysql::mysql;
 
 #[cfg(feature = "mysql")]
 mod with_mysql {
-    use super::{Account, Anything, Bank, NO_FUNDS, rejection_reason, report, wait};
+    use super::{Account, AnyResult, Bank, NO_FUNDS, rejection_reason, report, wait};
     use bytes::Bytes;
     use consensus_core::{ClusterId, NodeId};
     use mysql_async::{Conn, Error, Opts, prelude::Queryable as _};
@@ -168,7 +168,7 @@ mod with_mysql {
     }
 
     /// A bank in MariaDB or MySQL.
-    pub(crate) async fn mysql(url: &str, cluster: ClusterId, node: NodeId) -> Anything<Mysql> {
+    pub(crate) async fn mysql(url: &str, cluster: ClusterId, node: NodeId) -> AnyResult<Mysql> {
         let settings = Settings::new(mysql::parse(url)?, cluster, node);
         let mut logged = String::new();
         loop {

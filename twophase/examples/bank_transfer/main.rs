@@ -43,10 +43,10 @@ use consensus_core::{
 use net_quic::{ClusterDir, Role, TransactionError, Transactions, node};
 use raft::Raft;
 use std::{env, error::Error, io::Write as _, process::ExitCode};
-use steps::{Stepping, Steps};
+use steps::{KillAtStep, Steps};
 use twophase::{ReplicatedTwoPhase, TwoPhase};
 
-pub(crate) type Anything<T> = Result<T, Box<dyn Error>>;
+pub(crate) type AnyResult<T> = Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "usage: bank_transfer DIR ADDRESS,ADDRESS,ADDRESS COMMAND
   run 1               the coordinator, in the foreground; with five addresses also 4 and 5, which coordinate with it
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Parses the ID of a node without a database.
-    fn coordinator(&self, text: &str) -> Anything<NodeId> {
+    fn coordinator(&self, text: &str) -> AnyResult<NodeId> {
         match text.parse::<u16>() {
             Ok(number) if number == COORDINATOR.0 => Ok(COORDINATOR),
             Ok(number) if number > IS_PAID.0 && usize::from(number) <= self.nodes => {
@@ -104,7 +104,7 @@ pub(crate) async fn main() -> ExitCode {
     }
 }
 
-async fn execute(words: &[&str]) -> Anything<()> {
+async fn execute(words: &[&str]) -> AnyResult<()> {
     let [dir, addresses, command @ ..] = words else {
         return Err(USAGE.into());
     };
@@ -135,14 +135,14 @@ async fn execute(words: &[&str]) -> Anything<()> {
     }
 }
 
-fn participant(text: &str) -> Anything<NodeId> {
+fn participant(text: &str) -> AnyResult<NodeId> {
     match text.parse().map(NodeId) {
         Ok(node @ (PAYER | IS_PAID)) => Ok(node),
         _ => Err(format!("`{text}` is not a participant: write 2 or 3").into()),
     }
 }
 
-fn money(text: &str) -> Anything<i64> {
+fn money(text: &str) -> AnyResult<i64> {
     match text.parse() {
         Ok(amount @ 1..) => Ok(amount),
         _ => Err(format!("`{text}` is not an amount: write a whole number above zero").into()),
@@ -150,7 +150,7 @@ fn money(text: &str) -> Anything<i64> {
 }
 
 /// Parses a transaction as `in-doubt` prints it.
-fn transaction_of(text: &str) -> Anything<Transaction> {
+fn transaction_of(text: &str) -> AnyResult<Transaction> {
     let numbers: Vec<_> = text.split(':').map(str::parse::<u64>).collect();
     if let [Ok(coordinator), Ok(boot), Ok(sequence)] = numbers[..] {
         return Ok(Transaction {
@@ -162,7 +162,7 @@ fn transaction_of(text: &str) -> Anything<Transaction> {
     Err(format!("`{text}` is not a transaction ID such as 1:1:7").into())
 }
 
-fn outcome_of(text: &str) -> Anything<Outcome> {
+fn outcome_of(text: &str) -> AnyResult<Outcome> {
     match text {
         "commit" => Ok(Outcome::Commit),
         "abort" => Ok(Outcome::Abort),
@@ -171,7 +171,7 @@ fn outcome_of(text: &str) -> Anything<Outcome> {
 }
 
 /// Runs a participant with a database until it fails.
-async fn take_part(cluster: &Cluster, node: NodeId, database: &str) -> Anything<()> {
+async fn take_part(cluster: &Cluster, node: NodeId, database: &str) -> AnyResult<()> {
     let name = cluster.dir.identity(Role::Node(node))?.name().cluster;
     if database.starts_with("mysql:") {
         #[cfg(feature = "mysql")]
@@ -182,7 +182,7 @@ async fn take_part(cluster: &Cluster, node: NodeId, database: &str) -> Anything<
     serve(cluster, node, banks::postgres(database, name).await?).await
 }
 
-async fn serve<R>(cluster: &Cluster, node: NodeId, resource: R) -> Anything<()>
+async fn serve<R>(cluster: &Cluster, node: NodeId, resource: R) -> AnyResult<()>
 where
     R: Resource + 'static,
 {
@@ -194,7 +194,7 @@ where
 
 /// Like `ClusterDir::start_participant`, plus the hooks with which tests kill the process at a
 /// given step.
-async fn run<A, R>(dir: &ClusterDir, node: NodeId, resource: R) -> Anything<()>
+async fn run<A, R>(dir: &ClusterDir, node: NodeId, resource: R) -> AnyResult<()>
 where
     A: Runnable<Request = Request, Event = Event>,
     R: Resource + 'static,
@@ -202,15 +202,15 @@ where
     let mut settings = dir.settings::<A>(node)?;
     settings.runtime.placement = Placement::Together;
     let steps = Steps::from_env()?;
-    let resource = Stepping::new(resource, steps.clone());
+    let resource = KillAtStep::new(resource, steps.clone());
     let service = ExternalService::new(None, resource, 1024, 1024);
-    let service = Stepping::new(service, steps);
+    let service = KillAtStep::new(service, steps);
     let mut node = node::start_with(settings, |_, _, _, _| Box::new(service)).await?;
     dir.keep_renewed(&node);
     Ok(node.wait().await?)
 }
 
-fn transactions(cluster: &Cluster) -> Anything<Transactions> {
+fn transactions(cluster: &Cluster) -> AnyResult<Transactions> {
     let client = cluster.dir.client()?;
     Ok(match cluster.is_replicated() {
         true => client.transactions_at_leader(),
@@ -218,7 +218,7 @@ fn transactions(cluster: &Cluster) -> Anything<Transactions> {
     })
 }
 
-async fn pay(transactions: &Transactions, name: &str, amount: i64) -> Anything<()> {
+async fn pay(transactions: &Transactions, name: &str, amount: i64) -> AnyResult<()> {
     let work = |amount| Account::work(name, amount);
     let work = [(PAYER, work(-amount)), (IS_PAID, work(amount))];
     let reason = match transactions.commit(work).await {
@@ -246,7 +246,7 @@ async fn pay(transactions: &Transactions, name: &str, amount: i64) -> Anything<(
     .into())
 }
 
-async fn in_doubt(transactions: &Transactions, node: NodeId) -> Anything<()> {
+async fn in_doubt(transactions: &Transactions, node: NodeId) -> AnyResult<()> {
     for (transaction, waiting_for) in transactions.in_doubt(node).await? {
         if waiting_for.is_empty() {
             println!(

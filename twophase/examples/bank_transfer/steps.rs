@@ -68,19 +68,19 @@ fn kill(process: u32) -> io::Result<()> {
 }
 
 /// Wraps a resource or a service, and kills the process at the configured step.
-pub(crate) struct Stepping<T> {
+pub(crate) struct KillAtStep<T> {
     inner: T,
     steps: Steps,
 }
 
-impl<T> Stepping<T> {
+impl<T> KillAtStep<T> {
     pub(crate) const fn new(inner: T, steps: Steps) -> Self {
         Self { inner, steps }
     }
 }
 
 /// For participants: between the protocol and the database.
-impl<R: Resource> Resource for Stepping<R> {
+impl<R: Resource> Resource for KillAtStep<R> {
     fn woken_by(&mut self, waker: Waker) {
         self.inner.woken_by(waker);
     }
@@ -135,7 +135,7 @@ impl<R: Resource> Resource for Stepping<R> {
 }
 
 /// For coordinators: between the clients and the protocol.
-impl<P, S> Service<P> for Stepping<S>
+impl<P, S> Service<P> for KillAtStep<S>
 where
     P: Protocol<Event = Event>,
     S: Service<P>,

@@ -1,10 +1,10 @@
 //! The first phase: begins a transaction, sends `Prepare` and counts the votes.
 
-use super::{Coordinator, Live, Phase};
+use super::{Coordinator, LiveTransaction, Phase};
 use crate::{
     Ballot, Config, Message, Presumption, Record, Timer, TwoPhase,
     config::{LARGE_WORK, backoff},
-    garbage::At,
+    garbage::OldestRecord,
     message::{BUSY, RESTARTED},
 };
 use alloc::{collections::BTreeSet, vec, vec::Vec};
@@ -26,7 +26,7 @@ fn is_forgotten(vote: &Ballot) -> bool {
 fn refusal(config: &Config, coordinator: &Coordinator, work: &[(NodeId, Bytes)]) -> Option<Reason> {
     let options = config.options();
     let nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
-    let known = |node| config.members().contains(node);
+    let is_member = |node| config.members().contains(node);
     let oldest = coordinator.oldest_live();
     let span = match oldest.boot == coordinator.newest.boot {
         true => coordinator.newest.sequence + 1 - oldest.sequence,
@@ -36,7 +36,7 @@ fn refusal(config: &Config, coordinator: &Coordinator, work: &[(NodeId, Bytes)])
         Some(Reason::NotCoordinator {
             hint: options.coordinator,
         })
-    } else if work.is_empty() || nodes.len() < work.len() || !nodes.iter().all(known) {
+    } else if work.is_empty() || nodes.len() < work.len() || !nodes.iter().all(is_member) {
         Some(Reason::BadParticipants)
     } else if coordinator.live.len() >= options.running_max || span >= options.span_max {
         Some(Reason::Busy)
@@ -62,9 +62,9 @@ impl TwoPhase {
         self.coordinator.newest = transaction;
         // The transaction ID is unique without a record: it contains the boot number, which was
         // durable before startup.
-        let why = Early::Authority(Lsn::ZERO);
-        effects.emit_early(Event::Started { token, transaction }, why);
-        let live = Live {
+        let justification = Early::Authority(Lsn::ZERO);
+        effects.emit_early(Event::Started { token, transaction }, justification);
+        let live = LiveTransaction {
             presumption: self.config.options().presumption,
             phase: Phase::Greeting {
                 work: work.into_iter().collect(),
@@ -72,7 +72,7 @@ impl TwoPhase {
             token: Some(token),
             inquiries: Vec::new(),
             rounds: 0,
-            at: At::NONE,
+            record: OldestRecord::NONE,
             since: self.now,
         };
         self.coordinator.live.insert(transaction, live);
@@ -106,9 +106,10 @@ impl TwoPhase {
     /// The transactions that wait for `node` to respond to large work.
     fn awaiting_large_work(&self, node: NodeId) -> BTreeSet<Transaction> {
         let me = self.config.node();
-        let waits = |live: &Live| live.phase.large_work(me).any(|(to, _)| to == node);
+        let awaits_node =
+            |live: &LiveTransaction| live.phase.large_work(me).any(|(to, _)| to == node);
         let live = self.coordinator.live.iter();
-        live.filter(|(_, live)| waits(live))
+        live.filter(|(_, live)| awaits_node(live))
             .map(|(transaction, _)| *transaction)
             .collect()
     }
@@ -205,7 +206,7 @@ impl TwoPhase {
                 Phase::Collecting { missing, .. } => missing.keys().copied().collect(),
                 _ => vec![],
             };
-            live.at = At::new(effects.persist(Record::Collecting {
+            live.record = OldestRecord::new(effects.persist(Record::Collecting {
                 transaction,
                 participants: nodes,
             }));
@@ -213,11 +214,16 @@ impl TwoPhase {
         if is_large {
             self.arm_vote_timer(transaction, effects);
         }
-        self.ask(transaction, None, effects);
+        self.send_prepares(transaction, None, effects);
     }
 
     /// Sends `Prepare` to the participants that have not voted, or only to `to`.
-    fn ask(&mut self, transaction: Transaction, to: Option<NodeId>, effects: &mut Effects<Self>) {
+    fn send_prepares(
+        &mut self,
+        transaction: Transaction,
+        to: Option<NodeId>,
+        effects: &mut Effects<Self>,
+    ) {
         let oldest_live = self.coordinator.oldest_live();
         let Some(live) = self.coordinator.live.get(&transaction) else {
             return;
@@ -231,8 +237,8 @@ impl TwoPhase {
         else {
             return;
         };
-        let asked = |node: &NodeId| to.is_none_or(|to| to == *node);
-        for (node, work) in missing.iter().filter(|(node, _)| asked(node)) {
+        let is_recipient = |node: &NodeId| to.is_none_or(|to| to == *node);
+        for (node, work) in missing.iter().filter(|(node, _)| is_recipient(node)) {
             let message = Message::Prepare {
                 transaction,
                 work: work.clone(),
@@ -282,9 +288,9 @@ impl TwoPhase {
             true => 0,
             false => live.rounds.saturating_add(passed),
         };
-        let late = live.rounds >= rounds;
+        let has_timed_out = live.rounds >= rounds;
         match &mut live.phase {
-            Phase::Greeting { work } if late => {
+            Phase::Greeting { work } if has_timed_out => {
                 let boot = |node: &&NodeId| !self.boots.contains_key(node);
                 let node = work.keys().find(boot).copied().unwrap_or_default();
                 self.decide_early(transaction, AbortReason::Timeout { node }, effects);
@@ -293,7 +299,7 @@ impl TwoPhase {
                 self.start_prepare(transaction, effects);
                 self.arm_vote_timer(transaction, effects);
             }
-            Phase::Collecting { missing, yes, .. } if late => {
+            Phase::Collecting { missing, yes, .. } if has_timed_out => {
                 let node = silent.unwrap_or_default();
                 if planted!(self.config, SilenceIsConsent) {
                     yes.extend(core::mem::take(missing).keys().copied());
@@ -308,7 +314,7 @@ impl TwoPhase {
                 }
             }
             Phase::Collecting { .. } => {
-                self.ask(transaction, None, effects);
+                self.send_prepares(transaction, None, effects);
                 self.arm_vote_timer(transaction, effects);
             }
             // The coordinator cannot time out: the participant may already have committed.
@@ -357,7 +363,8 @@ impl TwoPhase {
             } => {
                 // Ignore the vote of an older incarnation once a newer one has been asked. If that
                 // vote is durable, the newer incarnation repeats it.
-                let is_older = |(node, asked): &(NodeId, Boot)| *node == from && boot < *asked;
+                let is_older =
+                    |(node, prepared_boot): &(NodeId, Boot)| *node == from && boot < *prepared_boot;
                 if participants.iter().any(is_older) || !missing.contains_key(&from) {
                     return;
                 }
@@ -406,12 +413,12 @@ impl TwoPhase {
             Some(_) => BTreeSet::new(),
             None => self.awaiting_large_work(from),
         };
-        let known = self.boots.entry(from).or_insert(Boot(0));
-        if boot <= *known {
+        let known_boot = self.boots.entry(from).or_insert(Boot(0));
+        if boot <= *known_boot {
             return;
         }
-        *known = boot;
-        let greeting = |live: &Live| matches!(&live.phase, Phase::Greeting { work } if work.contains_key(&from));
+        *known_boot = boot;
+        let greeting = |live: &LiveTransaction| matches!(&live.phase, Phase::Greeting { work } if work.contains_key(&from));
         let waiting: Vec<_> = self
             .coordinator
             .live
@@ -441,7 +448,7 @@ impl TwoPhase {
         lost: &BTreeSet<Transaction>,
         effects: &mut Effects<Self>,
     ) {
-        let mut unasked = Vec::new();
+        let mut unsent = Vec::new();
         for (transaction, live) in self.coordinator.live.iter_mut() {
             // One-phase commits are excluded: the older incarnation's response may still be in
             // flight, and would be mistaken for that of the new one.
@@ -451,16 +458,18 @@ impl TwoPhase {
                 ..
             } = &mut live.phase
                 && missing.contains_key(&node)
-                && let Some((_, asked)) = participants.iter_mut().find(|(named, _)| *named == node)
-                && (*asked < boot || lost.contains(transaction))
+                && let Some((_, prepared_boot)) = participants
+                    .iter_mut()
+                    .find(|(participant, _)| *participant == node)
+                && (*prepared_boot < boot || lost.contains(transaction))
             {
-                let to = (*asked >= boot).then_some(node);
-                *asked = boot.max(*asked);
-                unasked.push((*transaction, to));
+                let to = (*prepared_boot >= boot).then_some(node);
+                *prepared_boot = boot.max(*prepared_boot);
+                unsent.push((*transaction, to));
             }
         }
-        for (transaction, to) in unasked {
-            self.ask(transaction, to, effects);
+        for (transaction, to) in unsent {
+            self.send_prepares(transaction, to, effects);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Inquiries: how a coordinator responds to in-doubt participants and to clients that ask for an
 //! outcome.
 
-use super::{Live, Phase};
+use super::{LiveTransaction, Phase};
 use crate::{Ballot, Message, Presumption, TwoPhase};
 use consensus_core::{
     Boot, Effects, NodeId, Token,
@@ -31,12 +31,12 @@ impl TwoPhase {
             // the incarnation that was asked: the participant may have restarted without announcing
             // it yet.
             Some(Phase::Collecting { participants, .. }) => {
-                let asked = participants.iter().find(|(node, _)| *node == from);
-                let boot = asked.map_or(Boot(0), |(_, boot)| *boot);
+                let participant = participants.iter().find(|(node, _)| *node == from);
+                let boot = participant.map_or(Boot(0), |(_, boot)| *boot);
                 self.count_vote(from, transaction, Ballot::Yes, boot, effects);
                 self.reply_undecided(from, transaction, effects);
             }
-            Some(Phase::Decided { .. }) => self.tell(transaction, Some(from), effects),
+            Some(Phase::Decided { .. }) => self.send_decision(transaction, Some(from), effects),
             Some(Phase::Greeting { .. } | Phase::Delegated { .. }) => {}
             None if transaction > self.coordinator.newest => {
                 self.counters.refused.foreign_transactions += 1;
@@ -83,8 +83,8 @@ impl TwoPhase {
             };
             return effects.emit(Event::Rejected { token, reason });
         }
-        let known = match self.coordinator.live.get_mut(&transaction) {
-            Some(Live {
+        let known_outcome = match self.coordinator.live.get_mut(&transaction) {
+            Some(LiveTransaction {
                 phase: Phase::Decided {
                     outcome, reason, ..
                 },
@@ -102,7 +102,7 @@ impl TwoPhase {
             self.config.options().presumption.presumed(),
             AbortReason::Recovery,
         );
-        effects.emit(match known.or(presumes.then_some(presumed)) {
+        effects.emit(match known_outcome.or(presumes.then_some(presumed)) {
             Some((outcome, reason)) => Event::Ended {
                 token,
                 transaction,

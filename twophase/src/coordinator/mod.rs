@@ -5,7 +5,7 @@ mod inquiry;
 mod one_phase;
 mod second_phase;
 
-use crate::{Presumption, config::LARGE_WORK, garbage::At};
+use crate::{Presumption, config::LARGE_WORK, garbage::OldestRecord};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use consensus_core::{
@@ -20,14 +20,14 @@ pub(crate) struct Coordinator {
     /// The newest transaction of this incarnation.
     pub(crate) newest: Transaction,
     /// Transactions that the coordinator has not forgotten yet.
-    pub(crate) live: SequenceMap<Transaction, Live>,
+    pub(crate) live: SequenceMap<Transaction, LiveTransaction>,
     /// Outcomes of finished transactions, retained only for client inquiries.
     pub(crate) remembered: SequenceMap<Transaction, (Outcome, AbortReason)>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Live {
+pub(crate) struct LiveTransaction {
     pub(crate) presumption: Presumption,
     pub(crate) phase: Phase,
     /// The client that began the transaction, until it has received its response. `None` after a
@@ -38,7 +38,7 @@ pub(crate) struct Live {
     /// Number of retransmission rounds of `Prepare` or of the decision.
     pub(crate) rounds: u32,
     /// The oldest record that this transaction depends on.
-    pub(crate) at: At,
+    pub(crate) record: OldestRecord,
     /// When the transaction was decided or, until then, when it began. For status reports.
     pub(crate) since: IgnoredInEq<Time>,
 }
@@ -70,14 +70,14 @@ impl Phase {
     /// The nodes other than `me` that were sent large work and have not responded, each with the
     /// size of its work.
     fn large_work(&self, me: NodeId) -> impl Iterator<Item = (NodeId, usize)> {
-        let (several, alone) = match self {
+        let (several, single) = match self {
             Self::Collecting { missing, .. } => (Some(missing), None),
             Self::Delegated { to, work, .. } => (None, Some((*to, work.len()))),
             Self::Greeting { .. } | Self::Decided { .. } => (None, None),
         };
         let several = several.into_iter().flatten();
         let work = several.map(|(node, work)| (*node, work.len()));
-        let work = work.chain(alone);
+        let work = work.chain(single);
         work.filter(move |(node, bytes)| *node != me && *bytes > LARGE_WORK)
     }
 }
@@ -105,7 +105,7 @@ impl Coordinator {
     }
 
     /// Marks the recovered unacknowledged decisions as pending since `now`, the startup time.
-    pub(crate) fn found_unconfirmed(&mut self, now: Time) {
+    pub(crate) fn mark_unconfirmed(&mut self, now: Time) {
         for live in self.live.values_mut() {
             *live.since = now;
         }
@@ -115,11 +115,11 @@ impl Coordinator {
     /// transaction counts from its start, because it waits for its database in the same way. The
     /// search stops at the oldest, since thousands more may be waiting.
     pub(crate) fn unconfirmed(&self) -> Option<Time> {
-        let waits = |live: &&Live| match live.phase {
+        let is_waiting = |live: &&LiveTransaction| match live.phase {
             Phase::Decided { .. } | Phase::Delegated { .. } => true,
             Phase::Greeting { .. } | Phase::Collecting { .. } => false,
         };
-        self.live.values().find(waits).map(|live| *live.since)
+        self.live.values().find(is_waiting).map(|live| *live.since)
     }
 
     fn remember(

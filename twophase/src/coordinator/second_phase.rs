@@ -1,7 +1,7 @@
 //! The second phase: logs and sends the decision, collects acknowledgements, and forgets the
 //! transaction.
 
-use super::{Live, Phase};
+use super::{LiveTransaction, Phase};
 use crate::{Message, Presumption, Record, Timer, TwoPhase, config::backoff};
 use alloc::vec;
 use consensus_core::{
@@ -38,23 +38,23 @@ impl TwoPhase {
         };
         // Notify the yes voters and, on abort, also the participants that have not voted: they may
         // have prepared.
-        let mut told = core::mem::take(yes);
+        let mut recipients = core::mem::take(yes);
         if outcome == Outcome::Abort {
-            told.extend(missing.keys().copied());
+            recipients.extend(missing.keys().copied());
         }
         let acknowledges = live.presumption.acknowledges(outcome);
         live.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
-            unacknowledged: told.clone(),
+            unacknowledged: recipients.clone(),
         };
         live.rounds = 0;
         live.since = self.now;
         effects.cancel_timer(Timer::Votes(transaction));
-        self.write_decision(transaction, outcome, &told, effects);
+        self.write_decision(transaction, outcome, &recipients, effects);
         self.notify_client(transaction, outcome, &reason, effects);
-        self.tell(transaction, None, effects);
-        if told.is_empty() || !acknowledges {
+        self.send_decision(transaction, None, effects);
+        if recipients.is_empty() || !acknowledges {
             return self.end(transaction);
         }
         let resend = self.config.options().resend;
@@ -67,7 +67,7 @@ impl TwoPhase {
         &mut self,
         transaction: Transaction,
         outcome: Outcome,
-        told: &NodeSet,
+        recipients: &NodeSet,
         effects: &mut Effects<Self>,
     ) {
         let Some(live) = self.coordinator.live.get_mut(&transaction) else {
@@ -79,21 +79,23 @@ impl TwoPhase {
             outcome,
             presumption: live.presumption,
             participants: match acknowledges {
-                true => told.iter().collect(),
+                true => recipients.iter().collect(),
                 false => vec![],
             },
         };
         match (live.presumption, outcome) {
             (Presumption::Abort, Outcome::Abort) => {}
             // All participants were read-only, so none will inquire.
-            (Presumption::Abort, Outcome::Commit) if told.is_empty() => {}
+            (Presumption::Abort, Outcome::Commit) if recipients.is_empty() => {}
             // No need to force: recovery treats `Collecting` without a commit as an abort.
-            (Presumption::Commit, Outcome::Abort) => live.at.keep(effects.persist_lazily(record)),
-            (Presumption::Commit, Outcome::Commit) if told.is_empty() => {
+            (Presumption::Commit, Outcome::Abort) => {
+                live.record.depend_on(effects.persist_lazily(record))
+            }
+            (Presumption::Commit, Outcome::Commit) if recipients.is_empty() => {
                 effects.persist_lazily(record);
             }
             (Presumption::Abort | Presumption::Commit, Outcome::Commit)
-            | (Presumption::Nothing, _) => live.at.keep(effects.persist(record)),
+            | (Presumption::Nothing, _) => live.record.depend_on(effects.persist(record)),
         }
     }
 
@@ -126,11 +128,11 @@ impl TwoPhase {
                 effects.emit(event);
             }
         }
-        self.counters.ended(outcome);
+        self.counters.count_outcome(outcome);
     }
 
     /// Sends the decision to one participant, or to all that have not acknowledged it.
-    pub(crate) fn tell(
+    pub(crate) fn send_decision(
         &mut self,
         transaction: Transaction,
         to: Option<NodeId>,
@@ -195,9 +197,13 @@ impl TwoPhase {
     /// before, and the next retransmission may be seconds away.
     fn resend_oldest_decision(&mut self, effects: &mut Effects<Self>) {
         let oldest = self.coordinator.live.first_key_value();
-        let waits = |live: &Live| live.rounds > 0 && matches!(live.phase, Phase::Decided { .. });
-        if let Some(transaction) = oldest.filter(|(_, live)| waits(live)).map(|(t, _)| *t) {
-            self.tell(transaction, None, effects);
+        let awaits_acks =
+            |live: &LiveTransaction| live.rounds > 0 && matches!(live.phase, Phase::Decided { .. });
+        if let Some(transaction) = oldest
+            .filter(|(_, live)| awaits_acks(live))
+            .map(|(t, _)| *t)
+        {
+            self.send_decision(transaction, None, effects);
         }
     }
 
@@ -212,7 +218,7 @@ impl TwoPhase {
         live.rounds = live.rounds.saturating_add(1);
         let after = backoff(self.config.options().resend, live.rounds);
         effects.set_timer(Timer::Acknowledgements(transaction), after);
-        self.tell(transaction, None, effects);
+        self.send_decision(transaction, None, effects);
     }
 
     /// Forgets a decided transaction. The presumption is the correct response to any participant

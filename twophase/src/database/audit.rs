@@ -11,19 +11,19 @@ use std::{
 
 /// A snapshot of the remembered commits, taken when a survey begins.
 #[derive(Clone, Debug)]
-pub(super) struct Remembered {
-    /// The history of the server that has all `commits`, except those in `elsewhere`.
+pub(super) struct CommitsSnapshot {
+    /// The history of the server that has all `commits`, except those in `on_other_servers`.
     history: String,
     /// Oldest first, excluding commits that are known to be missing.
     commits: Vec<Transaction>,
-    elsewhere: BTreeMap<Transaction, String>,
+    on_other_servers: BTreeMap<Transaction, String>,
     misses_any: bool,
     has_forgotten: bool,
 }
 
 /// The remembered commits that need action on the current server.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Compared {
+pub(super) struct AuditFindings {
     /// Confirmed by this server before it had a marker table. Their rows must be written.
     pub(super) without_row: Vec<Transaction>,
     /// Confirmed under a different history. They must be verified.
@@ -36,16 +36,19 @@ fn has_new_table(before: &str, now: &str) -> bool {
     before.ends_with(' ') && now.starts_with(before)
 }
 
-impl Remembered {
+impl CommitsSnapshot {
     pub(super) const fn misses_any(&self) -> bool {
         self.misses_any
     }
 
     /// Classifies the commits against a server with this history.
-    pub(super) fn compare(&self, history: &str) -> Compared {
-        let mut compared = Compared::default();
+    pub(super) fn compare(&self, history: &str) -> AuditFindings {
+        let mut compared = AuditFindings::default();
         for transaction in &self.commits {
-            let server = self.elsewhere.get(transaction).unwrap_or(&self.history);
+            let server = self
+                .on_other_servers
+                .get(transaction)
+                .unwrap_or(&self.history);
             if server.is_empty() || server == history {
                 continue;
             }
@@ -59,35 +62,40 @@ impl Remembered {
 }
 
 impl Commits {
-    pub(super) fn remembered(&self) -> Remembered {
+    pub(super) fn remembered(&self) -> CommitsSnapshot {
         let commits = self.iter().filter(|t| !self.lost.contains_key(t));
         // A commit that is about to be added is left to the next survey.
-        let elsewhere = self.elsewhere.iter().filter(|(t, _)| self.is_newest(**t));
-        Remembered {
+        let on_other_servers = self
+            .on_other_servers
+            .iter()
+            .filter(|(t, _)| self.is_newest(**t));
+        CommitsSnapshot {
             history: self.history().into(),
             commits: commits.collect(),
-            elsewhere: elsewhere.map(|(t, server)| (*t, server.clone())).collect(),
+            on_other_servers: on_other_servers
+                .map(|(t, server)| (*t, server.clone()))
+                .collect(),
             misses_any: !self.lost.is_empty(),
             has_forgotten: self.has_forgotten(),
         }
     }
 
     /// Records that the server with `history` has all `remembered` commits except the `missing`
-    /// ones. `there` holds the commits that it provably has, which may include previously missing
+    /// ones. `present` holds the commits that it provably has, which may include previously missing
     /// ones.
     pub(super) fn audited(
         &mut self,
-        remembered: &Remembered,
+        remembered: &CommitsSnapshot,
         history: String,
         missing: &[Transaction],
-        there: &BTreeSet<Transaction>,
+        present: &BTreeSet<Transaction>,
     ) {
         // A checkpoint was restored during the survey, and its commits have not been audited.
         if self.history() != remembered.history {
             return;
         }
-        for transaction in remembered.elsewhere.keys() {
-            self.elsewhere.remove(transaction);
+        for transaction in remembered.on_other_servers.keys() {
+            self.on_other_servers.remove(transaction);
         }
         if history != remembered.history {
             self.defer_to_next_survey(remembered);
@@ -96,10 +104,10 @@ impl Commits {
             self.needs_checkpoint |= !remembered.history.is_empty();
         }
         self.set_history(history);
-        let known = self.lost.len();
+        let lost_before = self.lost.len();
         self.lost
-            .retain(|transaction, _| !there.contains(transaction));
-        self.needs_checkpoint |= self.lost.len() < known || !missing.is_empty();
+            .retain(|transaction, _| !present.contains(transaction));
+        self.needs_checkpoint |= self.lost.len() < lost_before || !missing.is_empty();
         let oldest = remembered.commits.first();
         for transaction in missing {
             let is_oldest = remembered.has_forgotten && Some(transaction) == oldest;
@@ -109,7 +117,7 @@ impl Commits {
 
     /// Leaves the commits made since the snapshot to the next survey. The previous server may have
     /// confirmed them, or this one on a connection that predates its marker table.
-    fn defer_to_next_survey(&mut self, remembered: &Remembered) {
+    fn defer_to_next_survey(&mut self, remembered: &CommitsSnapshot) {
         if remembered.history.is_empty() {
             return;
         }
@@ -118,7 +126,7 @@ impl Commits {
             .iter()
             .filter(|t| !compared.contains(t) && !self.lost.contains_key(t));
         for transaction in newer.collect::<Vec<_>>() {
-            let server = self.elsewhere.entry(transaction);
+            let server = self.on_other_servers.entry(transaction);
             server.or_insert_with(|| remembered.history.clone());
         }
     }
@@ -155,18 +163,18 @@ mod tests {
             ("server 2 table", vec![t(2)], vec![t(1)]),
         ] {
             let compared = commits.remembered().compare(history);
-            let expected = Compared {
+            let expected = AuditFindings {
                 without_row,
                 in_question,
             };
             assert_eq!(compared, expected, "{history}");
         }
         let remembered = commits.remembered();
-        let there = BTreeSet::new();
-        commits.audited(&remembered, "server 2 ".into(), &[t(1)], &there);
+        let present = BTreeSet::new();
+        commits.audited(&remembered, "server 2 ".into(), &[t(1)], &present);
         assert_eq!(
             commits.remembered().compare("server 2 "),
-            Compared::default()
+            AuditFindings::default()
         );
         assert_eq!(
             commits.remembered().compare("server 3 ").in_question,
@@ -210,7 +218,7 @@ mod tests {
             }
             commits.add(t(2));
             commits.audited(&remembered, now.into(), &[], &BTreeSet::new());
-            let expected = Compared {
+            let expected = AuditFindings {
                 without_row,
                 in_question,
             };
@@ -218,7 +226,7 @@ mod tests {
             let remembered = commits.remembered();
             commits.audited(&remembered, now.into(), &[], &BTreeSet::new());
             let compared = commits.remembered().compare(now);
-            assert_eq!(compared, Compared::default(), "{before}");
+            assert_eq!(compared, AuditFindings::default(), "{before}");
         }
     }
 }

@@ -35,7 +35,7 @@ fn presumed_alive_after(limits: &Limits) -> Duration {
 /// A participant's claim to its name on the current server.
 #[derive(Debug)]
 pub(super) struct Claim<D: Dialect> {
-    held: Mutex<Held<D>>,
+    state: Mutex<ClaimState<D>>,
     /// The participant has stopped, so its connection must not be kept.
     is_over: AtomicBool,
     /// Number of claims that failed because another participant held the name.
@@ -43,7 +43,7 @@ pub(super) struct Claim<D: Dialect> {
 }
 
 #[derive(Debug)]
-struct Held<D: Dialect> {
+struct ClaimState<D: Dialect> {
     /// The connection that holds the name. Also `None` while a job is using it.
     session: Option<D::Session>,
     /// The backend of the last such connection. It may still hold the name after the connection is
@@ -58,16 +58,16 @@ struct Held<D: Dialect> {
 
 /// The connection that holds the name, borrowed for one job. Dropping it closes the connection.
 #[derive(Debug)]
-pub(super) struct Claimed<'a, D: Dialect> {
+pub(super) struct ClaimGuard<'a, D: Dialect> {
     pub(super) session: D::Session,
-    held: MutexGuard<'a, Held<D>>,
+    state: MutexGuard<'a, ClaimState<D>>,
     claim: &'a Claim<D>,
 }
 
-impl<D: Dialect> Claimed<'_, D> {
-    pub(super) fn keep(mut self) {
-        self.held.session = Some(self.session);
-        drop(self.held);
+impl<D: Dialect> ClaimGuard<'_, D> {
+    pub(super) fn put_back(mut self) {
+        self.state.session = Some(self.session);
+        drop(self.state);
         if self.claim.is_over.load(SeqCst) {
             self.claim.release();
         }
@@ -77,7 +77,7 @@ impl<D: Dialect> Claimed<'_, D> {
 impl<D: Dialect> Default for Claim<D> {
     fn default() -> Self {
         Self {
-            held: Mutex::new(Held {
+            state: Mutex::new(ClaimState {
                 session: None,
                 backend: None,
                 taken_since: None,
@@ -94,8 +94,8 @@ impl<D: Dialect> Claim<D> {
     pub(super) fn release(&self) {
         self.is_over.store(true, SeqCst);
         // If a job is using the connection, it releases the name when it finishes.
-        if let Ok(mut held) = self.held.try_lock() {
-            held.session = None;
+        if let Ok(mut lock) = self.state.try_lock() {
+            lock.session = None;
         }
     }
 }
@@ -103,43 +103,43 @@ impl<D: Dialect> Claim<D> {
 impl<D: Dialect> Database<D> {
     /// Borrows the connection that holds this participant's name. Fails if the name cannot be
     /// claimed.
-    pub(super) async fn claimed(&self) -> Result<Claimed<'_, D>, D::Error> {
-        let refusals = self.claim.refusals.load(SeqCst);
-        let mut held = self.claim.held.lock().await;
+    pub(super) async fn claimed(&self) -> Result<ClaimGuard<'_, D>, D::Error> {
+        let rejections = self.claim.refusals.load(SeqCst);
+        let mut lock = self.claim.state.lock().await;
         // Share the result of a claim that failed while this call waited for the lock, because each
         // attempt takes a second.
-        if held.taken_since.is_some() && refusals != self.claim.refusals.load(SeqCst) {
+        if lock.taken_since.is_some() && rejections != self.claim.refusals.load(SeqCst) {
             return Err(self.dialect.name_is_taken());
         }
-        let session = match held.session.take() {
+        let session = match lock.session.take() {
             Some(session) if !self.dialect.is_closed(&session) => session,
-            _ => self.take_name(&mut held).await?,
+            _ => self.take_name(&mut lock).await?,
         };
         let claim = &self.claim;
-        Ok(Claimed {
+        Ok(ClaimGuard {
             session,
-            held,
+            state: lock,
             claim,
         })
     }
 
-    async fn take_name(&self, held: &mut Held<D>) -> Result<D::Session, D::Error> {
-        if held.is_taken {
+    async fn take_name(&self, lock: &mut ClaimState<D>) -> Result<D::Session, D::Error> {
+        if lock.is_taken {
             return Err(self.dialect.name_is_taken());
         }
         let mut session = self.dialect.connect().await?;
-        if let Some(backend) = &held.backend {
+        if let Some(backend) = &lock.backend {
             self.dialect.is_gone(&mut session, backend).await?;
         }
         let name = self.names.prefix();
         if !self.dialect.claim(&mut session, &name).await? {
             self.claim.refusals.fetch_add(1, SeqCst);
-            let since = *held.taken_since.get_or_insert_with(Instant::now);
-            held.is_taken = since.elapsed() > presumed_alive_after(&self.limits);
+            let since = *lock.taken_since.get_or_insert_with(Instant::now);
+            lock.is_taken = since.elapsed() > presumed_alive_after(&self.limits);
             return Err(self.dialect.name_is_taken());
         }
-        held.taken_since = None;
-        held.backend = Some(self.dialect.backend(&session));
+        lock.taken_since = None;
+        lock.backend = Some(self.dialect.backend(&session));
         Ok(session)
     }
 }

@@ -21,7 +21,7 @@ use std::{
 use tokio::time::{Duration, Instant};
 
 /// Minimum number of commits that are remembered.
-const KEPT: usize = 4_096;
+const REMEMBERED_MIN: usize = 4_096;
 /// Number of commits that are forgotten at a time.
 const BATCH: usize = 1_024;
 /// Maximum time that commits wait for a checkpoint, however few they are. A restart asks the
@@ -36,7 +36,7 @@ pub(super) struct Commits {
     known: BTreeSet<Transaction>,
     /// Number of oldest commits that a durable checkpoint covers. The protocol never replays them.
     covered: usize,
-    requested: Option<Requested>,
+    requested: Option<PendingCheckpoint>,
     /// Forgotten commits that are still in the newest checkpoint known to be durable. A restart
     /// brings them back, and then only their marker rows prove them.
     still_saved: BTreeSet<Transaction>,
@@ -55,7 +55,7 @@ pub(super) struct Commits {
     pub(super) lost: BTreeMap<Transaction, bool>,
     /// Commits confirmed by a server whose history differs from `history`, with that history. These
     /// have no marker row, or no survey has compared them with the new server yet.
-    pub(super) elsewhere: BTreeMap<Transaction, String>,
+    pub(super) on_other_servers: BTreeMap<Transaction, String>,
     /// Transactions that must abort but are committed in the database, until an operator settles
     /// them. The flag is true if the log did not know the transaction, so the abort is only
     /// presumed.
@@ -74,7 +74,7 @@ pub(super) struct Commits {
 
 /// A checkpoint that may not be durable yet.
 #[derive(Clone, Debug)]
-struct Requested {
+struct PendingCheckpoint {
     /// Number of oldest commits that it covers.
     covers: usize,
     /// The yes votes cast since it was requested.
@@ -113,7 +113,7 @@ codec! {
 }
 
 impl Commits {
-    pub(super) fn of(node: Option<NodeId>) -> Self {
+    pub(super) fn for_node(node: Option<NodeId>) -> Self {
         Self {
             node,
             ..Self::default()
@@ -147,12 +147,12 @@ impl Commits {
     /// Records the history of a server that confirmed a commit without a marker row. Call it before
     /// [`add`](Self::add).
     pub(super) fn confirmed_by(&mut self, transaction: Transaction, server: String) {
-        self.elsewhere.insert(transaction, server);
+        self.on_other_servers.insert(transaction, server);
     }
 
     pub(super) fn add(&mut self, transaction: Transaction) {
-        if self.elsewhere.get(&transaction) == Some(&self.history) {
-            self.elsewhere.remove(&transaction);
+        if self.on_other_servers.get(&transaction) == Some(&self.history) {
+            self.on_other_servers.remove(&transaction);
         }
         if self.known.insert(transaction) {
             self.order.push_back(transaction);
@@ -176,18 +176,18 @@ impl Commits {
     /// Forgets a commit whose work has been undone everywhere, so no server needs to have it.
     pub(super) fn undone(&mut self, transaction: Transaction) {
         self.known.remove(&transaction);
-        self.elsewhere.remove(&transaction);
-        let Some(at) = self.order.iter().position(|known| *known == transaction) else {
+        self.on_other_servers.remove(&transaction);
+        let Some(position) = self.order.iter().position(|other| *other == transaction) else {
             return;
         };
-        self.order.remove(at);
+        self.order.remove(position);
         // Both counters refer to a prefix of `order`.
         let requested = self
             .requested
             .as_mut()
             .map(|requested| &mut requested.covers);
         for covers in requested.into_iter().chain([&mut self.covered]) {
-            *covers -= usize::from(at < *covers);
+            *covers -= usize::from(position < *covers);
         }
     }
 
@@ -228,18 +228,18 @@ impl Commits {
     }
 
     /// Records a commit that the server turns out to lack.
-    pub(super) fn misses(&mut self, transaction: Transaction) {
+    pub(super) fn record_missing(&mut self, transaction: Transaction) {
         self.needs_checkpoint |= self.lost.insert(transaction, false).is_none();
     }
 
     /// The commits that the server lacks.
     pub(super) fn lost(&self) -> Vec<(Transaction, Discrepancy)> {
         let lost = self.lost.iter().map(|(transaction, is_oldest)| {
-            let why = match is_oldest {
+            let discrepancy = match is_oldest {
                 true => Discrepancy::LostAndOlder,
                 false => Discrepancy::Lost,
             };
-            (*transaction, why)
+            (*transaction, discrepancy)
         });
         lost.collect()
     }
@@ -255,7 +255,7 @@ impl Commits {
     /// Records the outcome of a transaction. A commit whose yes vote followed a checkpoint request
     /// proves that the checkpoint is durable: the vote was sent only once its own record was
     /// durable, and that record comes later in the same log.
-    pub(super) fn told(&mut self, transaction: Transaction, outcome: Outcome) {
+    pub(super) fn record_outcome(&mut self, transaction: Transaction, outcome: Outcome) {
         if outcome == Outcome::Commit
             && let Some(requested) = &self.requested
             && requested.votes.contains(&transaction)
@@ -268,12 +268,12 @@ impl Commits {
     /// Forgets the oldest batch if there are enough commits. Returns whether it did, in which case
     /// the marker rows of earlier batches may be deleted.
     pub(super) fn forget(&mut self) -> bool {
-        if self.order.len() < KEPT + BATCH || self.covered < BATCH {
+        if self.order.len() < REMEMBERED_MIN + BATCH || self.covered < BATCH {
             return false;
         }
         for transaction in self.order.drain(..BATCH) {
             self.known.remove(&transaction);
-            self.elsewhere.remove(&transaction);
+            self.on_other_servers.remove(&transaction);
             self.still_saved.insert(transaction);
             let newest = self.forgotten.entry(transaction.coordinator);
             let newest = newest.or_insert(transaction);
@@ -289,7 +289,7 @@ impl Commits {
     /// Encodes the state for a checkpoint that is being requested now.
     pub(super) fn save(&mut self) -> Vec<u8> {
         if self.requested.is_none() {
-            self.requested = Some(Requested {
+            self.requested = Some(PendingCheckpoint {
                 covers: self.order.len(),
                 votes: BTreeSet::new(),
                 dropped: core::mem::take(&mut self.still_saved),
@@ -301,7 +301,7 @@ impl Commits {
         let order = self.order.iter().copied().collect();
         let forgotten = self.forgotten.values().copied().collect();
         let is_plain =
-            self.lost.is_empty() && self.elsewhere.is_empty() && self.reversed.is_empty();
+            self.lost.is_empty() && self.on_other_servers.is_empty() && self.reversed.is_empty();
         let saved = match is_plain {
             true => Saved::Commits {
                 history,
@@ -313,8 +313,12 @@ impl Commits {
                 order,
                 forgotten,
                 lost: self.lost.iter().map(|(t, oldest)| (*t, *oldest)).collect(),
-                elsewhere: self.elsewhere.clone().into_iter().collect(),
-                reversed: self.reversed.iter().map(|(t, is)| (*t, *is)).collect(),
+                elsewhere: self.on_other_servers.clone().into_iter().collect(),
+                reversed: self
+                    .reversed
+                    .iter()
+                    .map(|(t, value)| (*t, *value))
+                    .collect(),
             },
         };
         let mut bytes = Vec::new();
@@ -352,7 +356,7 @@ impl Commits {
                 reversed,
             }) => {
                 self.lost.extend(lost);
-                self.elsewhere.extend(elsewhere);
+                self.on_other_servers.extend(elsewhere);
                 self.reversed.extend(reversed.iter().copied());
                 (history, order, forgotten, reversed)
             }
@@ -367,8 +371,8 @@ impl Commits {
                 self.order.push_back(transaction);
             }
         }
-        let named = |transaction: Transaction| (transaction.coordinator, transaction);
-        self.forgotten.extend(forgotten.into_iter().map(named));
+        let sort_key = |transaction: Transaction| (transaction.coordinator, transaction);
+        self.forgotten.extend(forgotten.into_iter().map(sort_key));
         self.had_rows = !history.is_empty() && !history.ends_with(' ');
         self.history = history;
         reversed
@@ -407,7 +411,7 @@ mod tests {
         }
     }
 
-    fn many(count: u64) -> Commits {
+    fn commits_up_to(count: u64) -> Commits {
         let mut commits = Commits::default();
         (1..=count).for_each(|sequence| commits.add(t(sequence)));
         commits
@@ -417,21 +421,21 @@ mod tests {
     fn save(commits: &mut Commits, next: u64) {
         commits.save();
         commits.voted(t(next));
-        commits.told(t(next), Outcome::Commit);
+        commits.record_outcome(t(next), Outcome::Commit);
     }
 
     #[test]
     fn nothing_is_forgotten_before_a_checkpoint_of_it_is_on_disk() {
-        let count = (KEPT + BATCH) as u64;
-        let mut commits = many(count);
+        let count = (REMEMBERED_MIN + BATCH) as u64;
+        let mut commits = commits_up_to(count);
         assert!(!commits.forget());
         commits.save();
         assert!(!commits.forget());
         // This vote preceded the checkpoint, so it proves nothing about it.
-        commits.told(t(1), Outcome::Commit);
+        commits.record_outcome(t(1), Outcome::Commit);
         assert!(!commits.forget());
         commits.voted(t(count + 1));
-        commits.told(t(count + 1), Outcome::Commit);
+        commits.record_outcome(t(count + 1), Outcome::Commit);
         assert!(commits.forget());
         assert!(commits.may_have_forgotten(t(BATCH as u64)));
         assert!(!commits.may_have_forgotten(t(BATCH as u64 + 1)));
@@ -443,7 +447,7 @@ mod tests {
     /// unsettled.
     #[test]
     fn a_few_commits_do_not_wait_long_for_a_checkpoint() {
-        let (mut commits, start) = (many(1), Instant::now());
+        let (mut commits, start) = (commits_up_to(1), Instant::now());
         commits.reported();
         commits.save_in_time(start);
         assert!(!commits.needs_checkpoint);
@@ -457,7 +461,7 @@ mod tests {
 
     #[test]
     fn an_undone_commit_is_not_looked_for() {
-        let mut commits = many(3);
+        let mut commits = commits_up_to(3);
         commits.set_history("old".into());
         save(&mut commits, 4);
         commits.save();
@@ -475,7 +479,7 @@ mod tests {
     /// A participant that is started without its node ID uses different names.
     #[test]
     fn the_node_of_the_commits_is_not_forgotten() {
-        let mut first = Commits::of(Some(NodeId(2)));
+        let mut first = Commits::for_node(Some(NodeId(2)));
         first.add(t(1));
         let mut state = first.save();
         for _ in 0..2 {
@@ -485,21 +489,21 @@ mod tests {
             assert!(next.contains(t(1)));
             state = next.save();
         }
-        let mut alone = many(1);
-        let mut next = Commits::of(Some(NodeId(2)));
-        next.restore(alone.save().into());
+        let mut single = commits_up_to(1);
+        let mut next = Commits::for_node(Some(NodeId(2)));
+        next.restore(single.save().into());
         assert_eq!(next.node(), Some(NodeId(2)));
     }
 
     /// The transaction stays listed for an operator while thousands commit, and across a restart.
     #[test]
     fn a_lost_commit_is_not_forgotten() {
-        let mut commits = many(2);
+        let mut commits = commits_up_to(2);
         commits.set_history("old".into());
         let remembered = commits.remembered();
         assert_eq!(remembered.compare("new").in_question, [t(1), t(2)]);
         commits.audited(&remembered, "new".into(), &[t(1)], &BTreeSet::new());
-        let count = (KEPT + BATCH) as u64;
+        let count = (REMEMBERED_MIN + BATCH) as u64;
         (3..=count).for_each(|sequence| commits.add(t(sequence)));
         save(&mut commits, count + 1);
         assert!(commits.forget());
@@ -517,8 +521,8 @@ mod tests {
     /// Otherwise a restart of the node and its database would find them missing.
     #[test]
     fn a_row_stays_as_long_as_a_checkpoint_on_disk_has_its_commit() {
-        let count = (KEPT + BATCH) as u64;
-        let mut commits = many(count);
+        let count = (REMEMBERED_MIN + BATCH) as u64;
+        let mut commits = commits_up_to(count);
         let names = Names::new(ClusterId(7), "node2".into());
         let may_unmark = |commits: &Commits| commits.may_unmark(&names, &names.name(t(1)));
         save(&mut commits, count + 1);
@@ -533,7 +537,7 @@ mod tests {
     /// The transaction waited for a slow participant while thousands committed.
     #[test]
     fn a_row_stays_as_long_as_its_commit_is_not_confirmed() {
-        let count = (KEPT + BATCH) as u64;
+        let count = (REMEMBERED_MIN + BATCH) as u64;
         let mut commits = Commits::default();
         commits.voted(t(1));
         (2..=count + 1).for_each(|sequence| commits.add(t(sequence)));
@@ -541,19 +545,20 @@ mod tests {
         assert!(commits.forget());
         save(&mut commits, count + 3);
         let names = |participant: &str| Names::new(ClusterId(7), participant.into());
-        let (ours, other) = (names("node2"), names("node3"));
-        let may_unmark =
-            |commits: &Commits, sequence| commits.may_unmark(&ours, &ours.name(t(sequence)));
+        let (own_names, other) = (names("node2"), names("node3"));
+        let may_unmark = |commits: &Commits, sequence| {
+            commits.may_unmark(&own_names, &own_names.name(t(sequence)))
+        };
         assert!(may_unmark(&commits, 2) && !may_unmark(&commits, 1));
-        assert!(!commits.may_unmark(&ours, &other.name(t(2))));
-        assert!(!commits.may_unmark(&ours, &ours.prefix()));
+        assert!(!commits.may_unmark(&own_names, &other.name(t(2))));
+        assert!(!commits.may_unmark(&own_names, &own_names.prefix()));
         commits.close(t(1));
         assert!(may_unmark(&commits, 1));
     }
 
     #[test]
     fn saved_commits_are_restored_before_newer_ones() {
-        let mut first = many(3);
+        let mut first = commits_up_to(3);
         first.set_history("here".into());
         let state = first.save();
         let mut second = Commits::default();

@@ -49,27 +49,27 @@ pub(crate) fn take_from_url(
     let authority = url.find("://").map_or(0, |scheme| scheme + 3);
     let path = url[authority..]
         .find('/')
-        .map_or(url.len(), |at| authority + at);
+        .map_or(url.len(), |offset| authority + offset);
     let host = url[..path].find('@').unwrap_or(0);
-    let Some(start) = url[host..].find('?').map(|at| host + at) else {
+    let Some(start) = url[host..].find('?').map(|offset| host + offset) else {
         return Ok(url.into());
     };
     let decode = |text| {
         let decoded = percent_decode_str(text).decode_utf8();
         decoded.map_err(|_| invalid("a parameter is not UTF-8"))
     };
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     for parameter in url[start + 1..].split('&').filter(|text| !text.is_empty()) {
         let pair = parameter.split_once('=');
         let (key, value) = pair.ok_or_else(|| invalid("expected NAME=VALUE after `?` and `&`"))?;
         if !take(&decode(key)?, decode(value)?.into()) {
             // `tokio_postgres` would take an `@` here for the end of the credentials.
-            kept.push(parameter.replace('@', "%40"));
+            retained.push(parameter.replace('@', "%40"));
         }
     }
-    Ok(match kept.is_empty() {
+    Ok(match retained.is_empty() {
         true => url[..start].into(),
-        false => format!("{}?{}", &url[..start], kept.join("&")),
+        false => format!("{}?{}", &url[..start], retained.join("&")),
     })
 }
 
@@ -102,8 +102,8 @@ impl ClientFiles {
     ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), ConnectionStringError> {
         let chain = read_certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key);
-        let key = key.map_err(|why| match why {
-            pem::Error::Io(_) => unusable(&self.key, why),
+        let key = key.map_err(|error| match error {
+            pem::Error::Io(_) => unusable(&self.key, error),
             _ => unusable(
                 &self.key,
                 "no unencrypted key found (`openssl pkey` converts an encrypted or DER key)",
@@ -117,7 +117,9 @@ impl ClientFiles {
 pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, ConnectionStringError> {
     let mut roots = RootCertStore::empty();
     for certificate in read_certificates(path)? {
-        roots.add(certificate).map_err(|why| unusable(path, why))?;
+        roots
+            .add(certificate)
+            .map_err(|error| unusable(path, error))?;
     }
     Ok(roots)
 }
@@ -126,7 +128,7 @@ pub(crate) fn read_certificates(
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, ConnectionStringError> {
     let certificates = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let certificates: Vec<_> = certificates.map_err(|why| unusable(path, why))?;
+    let certificates: Vec<_> = certificates.map_err(|error| unusable(path, error))?;
     match certificates.is_empty() {
         true => Err(unusable(path, "no certificate found")),
         false => Ok(certificates),

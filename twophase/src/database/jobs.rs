@@ -65,7 +65,7 @@ impl<D: Dialect> Database<D> {
     pub(super) fn new(dialect: D, names: Names, limits: Limits) -> Self {
         let dialect = Arc::new(dialect);
         let pool = || Pool::new(Arc::clone(&dialect), limits.connections);
-        let commits = Commits::of(dialect.node());
+        let commits = Commits::for_node(dialect.node());
         Self {
             claim: Claim::default(),
             work: pool(),
@@ -99,22 +99,22 @@ impl<D: Dialect> Database<D> {
             .then_some(INCOMPLETE_WRAPPER)
     }
 
-    pub(super) fn note(&self, why: &str) {
-        *lock(&self.failure) = Some(format!("{}: {why}", self.dialect.server()));
+    pub(super) fn note(&self, reason: &str) {
+        *lock(&self.failure) = Some(format!("{}: {reason}", self.dialect.server()));
     }
 
     /// Records why an attempt failed. If the server did not respond, also closes idle connections.
-    pub(super) fn note_error(&self, why: &D::Error, tries: &Retry) {
-        self.note(&why.to_string());
-        if !self.dialect.is_server_response(why) {
-            self.close_idle(tries.began);
+    pub(super) fn note_error(&self, error: &D::Error, tries: &Retry) {
+        self.note(&error.to_string());
+        if !self.dialect.is_server_response(error) {
+            self.close_idle(tries.started_at);
         }
     }
 
-    pub(super) fn close_idle(&self, asked: Instant) {
-        self.work.close_idle(asked);
-        self.decisions.close_idle(asked);
-        self.dialect.close_idle(asked);
+    pub(super) fn close_idle(&self, requested_at: Instant) {
+        self.work.close_idle(requested_at);
+        self.decisions.close_idle(requested_at);
+        self.dialect.close_idle(requested_at);
     }
 
     pub(super) fn note_success(&self) {
@@ -133,9 +133,9 @@ impl<D: Dialect> Database<D> {
     pub(super) fn list_lost(&self) {
         let lost = self.commits().lost();
         let mut unsettled = self.unsettled();
-        unsettled.retain(|_, why| !why.is_lost());
-        for (transaction, why) in lost {
-            unsettled.entry(transaction).or_insert(why);
+        unsettled.retain(|_, discrepancy| !discrepancy.is_lost());
+        for (transaction, discrepancy) in lost {
+            unsettled.entry(transaction).or_insert(discrepancy);
         }
     }
 
@@ -175,7 +175,7 @@ pub(super) struct Leftovers<B> {
 }
 
 impl<B> Leftovers<B> {
-    pub(super) const NOTHING: Self = Self {
+    pub(super) const EMPTY: Self = Self {
         backend: None,
         name: None,
     };
@@ -209,9 +209,9 @@ impl<D: Dialect> Database<D> {
         let vote = tokio::select! {
             vote = self.attempt(transaction, bytes, work, &mut leftovers) => vote,
             () = tokio::time::sleep(limit) => {
-                no(format!("the work did not end within {limit:?}, {}", Limits::WORK).as_str())
+                no_vote(format!("the work did not end within {limit:?}, {}", Limits::WORK).as_str())
             }
-            () = given_up.notified() => no("given up"),
+            () = given_up.notified() => no_vote("given up"),
         };
         (vote, leftovers)
     }
@@ -233,19 +233,20 @@ impl<D: Dialect> Database<D> {
         // Leave at least half of the limit for the work itself. Under overload some transactions
         // then complete, instead of all starting and timing out.
         let wait = self.limits.work / 2;
-        let asked = Instant::now();
-        let mut pooled = match tokio::time::timeout(wait, self.begin(&name)).await {
-            Ok(Ok(pooled)) => pooled,
-            Ok(Err(why)) => return no(why),
-            Err(_) => {
-                self.close_idle(asked);
-                return no(format!(
+        let requested_at = Instant::now();
+        let mut pooled =
+            match tokio::time::timeout(wait, self.begin(&name)).await {
+                Ok(Ok(pooled)) => pooled,
+                Ok(Err(reason)) => return no_vote(reason),
+                Err(_) => {
+                    self.close_idle(requested_at);
+                    return no_vote(format!(
                     "no connection within {wait:?}: all are in use, or the database does not \
                      respond"
                 )
                 .as_str());
-            }
-        };
+                }
+            };
         leftovers.backend = Some(self.dialect.backend(&pooled.session));
         if let Err(Refusal(reason)) = work.perform(&mut pooled.session, bytes).await {
             // If the rollback fails, the connection is closed, which also rolls back.
@@ -253,7 +254,7 @@ impl<D: Dialect> Database<D> {
             if rolled_back.await.is_ok() {
                 pooled.release_with_reset().await;
             }
-            *leftovers = Leftovers::NOTHING;
+            *leftovers = Leftovers::EMPTY;
             return Vote::No { reason };
         }
         leftovers.name = Some(name.clone());
@@ -267,7 +268,7 @@ impl<D: Dialect> Database<D> {
 
     /// Begins a transaction that is tagged with its unique name.
     async fn begin(&self, name: &str) -> Result<PooledSession<'_, D>, D::Error> {
-        self.claimed().await?.keep();
+        self.claimed().await?.put_back();
         let mut pooled = self.work.checkout().await?;
         match self.dialect.begin(&mut pooled.session, name).await {
             Ok(()) => {}
@@ -277,7 +278,7 @@ impl<D: Dialect> Database<D> {
                 pooled = self.work.checkout().await?;
                 self.dialect.begin(&mut pooled.session, name).await?;
             }
-            Err(why) => return Err(why),
+            Err(error) => return Err(error),
         }
         Ok(pooled)
     }
@@ -288,16 +289,16 @@ impl<D: Dialect> Database<D> {
         let backend = self.dialect.backend(&pooled.session);
         let prepared = match self.dialect.prepare(&mut pooled.session, name).await {
             Ok(prepared) => prepared,
-            Err(why) if self.dialect.is_server_response(&why) => return (no(why), true),
-            Err(why) => {
+            Err(error) if self.dialect.is_server_response(&error) => return (no_vote(error), true),
+            Err(error) => {
                 drop(pooled);
                 return match self.was_prepared(name, &backend).await {
                     Ok(true) => {
                         let redo = Bytes::from_static(HAS_ROW);
                         (Vote::Yes { redo }, true)
                     }
-                    Ok(false) => (no(why), true),
-                    Err(why) => (no(why.as_str()), false),
+                    Ok(false) => (no_vote(error), true),
+                    Err(reason) => (no_vote(reason.as_str()), false),
                 };
             }
         };
@@ -305,8 +306,8 @@ impl<D: Dialect> Database<D> {
         match prepared {
             Preparation::Prepared { redo } => (Vote::Yes { redo }, true),
             Preparation::ReadOnly => (Vote::ReadOnly, true),
-            Preparation::Refused(why) => (no(why.as_str()), true),
-            Preparation::Unconfirmed(why) => (no(why.as_str()), false),
+            Preparation::Refused(reason) => (no_vote(reason.as_str()), true),
+            Preparation::Unconfirmed(reason) => (no_vote(reason.as_str()), false),
         }
     }
 
@@ -332,7 +333,7 @@ impl<D: Dialect> Database<D> {
             match self.stop(backend).await {
                 Ok(true) => break,
                 Ok(false) => {}
-                Err(why) => self.note_error(&why, &tries),
+                Err(error) => self.note_error(&error, &tries),
             }
             tries.pause().await;
         }
@@ -374,7 +375,7 @@ impl<D: Dialect> Database<D> {
                     return prepared;
                 }
                 Ok(None) => {}
-                Err(why) => self.note_error(&why, &tries),
+                Err(error) => self.note_error(&error, &tries),
             }
             tries.pause().await;
         }
@@ -394,8 +395,11 @@ impl<D: Dialect> Database<D> {
             pooled.release_with_reset().await;
             return Ok(None);
         }
-        let listed = self.dialect.list(session).await?;
-        let found = match listed.iter().any(|(listed, _)| listed == name) {
+        let prepared = self.dialect.list(session).await?;
+        let result = match prepared
+            .iter()
+            .any(|(prepared_name, _)| prepared_name == name)
+        {
             false => Ok(false),
             true if self.dialect.markers(session).await?.is_none() => {
                 Err("its response was lost, and with it the only proof of its outcome".into())
@@ -403,12 +407,12 @@ impl<D: Dialect> Database<D> {
             true => self.dialect.settle(session).await?.map_or(Ok(true), Err),
         };
         pooled.release_with_reset().await;
-        Ok(Some(found))
+        Ok(Some(result))
     }
 }
 
-fn no(why: impl Into<Refusal>) -> Vote {
-    let Refusal(reason) = why.into();
+fn no_vote(reason: impl Into<Refusal>) -> Vote {
+    let Refusal(reason) = reason.into();
     Vote::No { reason }
 }
 
@@ -418,7 +422,7 @@ pub(super) struct Retry {
     /// Number of failed attempts.
     pub(super) count: u32,
     /// When the current attempt began.
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Default for Retry {
@@ -431,7 +435,7 @@ impl Retry {
     pub(super) fn after(count: u32) -> Self {
         Self {
             count,
-            began: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 

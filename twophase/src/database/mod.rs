@@ -178,7 +178,7 @@ pub(crate) trait Dialect: Debug + Send + Sync + 'static {
         session: &mut Self::Session,
         name: &str,
         outcome: Outcome,
-    ) -> impl Future<Output = Result<Finish, Self::Error>> + Send;
+    ) -> impl Future<Output = Result<FinishResponse, Self::Error>> + Send;
 
     /// The outcome that the database can prove for a transaction that is not prepared, from its
     /// marker row or from the `redo` of its vote. `None` if there is no proof.
@@ -262,7 +262,7 @@ pub(crate) enum Preparation {
 
 /// A server's response to a commit or rollback of a prepared transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Finish {
+pub(crate) enum FinishResponse {
     /// Applied and confirmed.
     Confirmed,
     /// Applied, but the server could not confirm the configured durability, for the given reason.

@@ -4,7 +4,7 @@ use consensus_core::{Boot, ClusterId, NodeId, contract::atomic_commit::Transacti
 use std::{format, string::String};
 
 /// The name prefix of a cluster's only participant in a database. The database's OID follows it.
-const ONLY: &str = "database";
+const SOLE_PARTICIPANT: &str = "database";
 
 /// The naming scheme for one participant's prepared transactions. Names are unique among all
 /// participants of a server and shorter than 128 bytes.
@@ -32,7 +32,7 @@ impl Names {
     pub(crate) fn only(cluster: ClusterId, database: &str) -> Self {
         Self {
             cluster,
-            participant: format!("{ONLY}{database}"),
+            participant: format!("{SOLE_PARTICIPANT}{database}"),
             inherits: true,
         }
     }
@@ -44,7 +44,7 @@ impl Names {
 
     /// The name prefix of a database's only participant, without the OID.
     pub(crate) fn only_prefix(&self) -> String {
-        format!("{}{ONLY}", self.first_prefix())
+        format!("{}{SOLE_PARTICIPANT}", self.first_prefix())
     }
 
     /// The prefix of `name`, including the OID, if a database's only participant assigned it.
@@ -83,9 +83,9 @@ impl Names {
 
     /// Parses `name` if it belongs to this cluster and may belong to this participant.
     pub(crate) fn transaction(&self, name: &str) -> Option<Transaction> {
-        let own = [self.prefix(), self.first_prefix()];
+        let own_prefixes = [self.prefix(), self.first_prefix()];
         let former = self.former_prefix(name);
-        let mut prefixes = own.iter().chain(&former);
+        let mut prefixes = own_prefixes.iter().chain(&former);
         prefixes.find_map(|prefix| read(prefix, name))
     }
 
@@ -130,31 +130,31 @@ mod tests {
     #[test]
     fn name_round_trips_and_foreign_names_are_not_ours() {
         let names = |cluster, participant: &str| Names::new(ClusterId(cluster), participant.into());
-        let ours = names(u128::MAX, "node65535");
+        let own_names = names(u128::MAX, "node65535");
         let transaction = Transaction {
             coordinator: NodeId(u16::MAX),
             boot: Boot(u32::MAX),
             sequence: u64::MAX,
         };
-        let name = ours.name(transaction);
+        let name = own_names.name(transaction);
         assert!(name.len() < 128, "{name}");
-        assert_eq!(ours.transaction(&name), Some(transaction));
-        assert!(ours.is_own(&name));
-        let first = ours.first_name(transaction);
-        assert_eq!(ours.transaction(&first), Some(transaction), "{first}");
-        assert!(!ours.is_own(&first) && Names::only(ours.cluster, "5").is_own(&first));
-        let prefix = ours.prefix();
+        assert_eq!(own_names.transaction(&name), Some(transaction));
+        assert!(own_names.is_own(&name));
+        let first = own_names.first_name(transaction);
+        assert_eq!(own_names.transaction(&first), Some(transaction), "{first}");
+        assert!(!own_names.is_own(&first) && Names::only(own_names.cluster, "5").is_own(&first));
+        let prefix = own_names.prefix();
         for foreign in [
             names(8, "node65535").name(transaction),
             names(u128::MAX, "node1").name(transaction),
             format!("{prefix}1:1"),
             format!("{prefix}01:1:1"),
             format!("{prefix}1:1:1:1"),
-            format!("{}01:1:1", ours.first_prefix()),
+            format!("{}01:1:1", own_names.first_prefix()),
             prefix,
             "somebody else's".into(),
         ] {
-            assert_eq!(ours.transaction(&foreign), None, "{foreign}");
+            assert_eq!(own_names.transaction(&foreign), None, "{foreign}");
         }
     }
 
@@ -168,13 +168,16 @@ mod tests {
         };
         let former = names("database5");
         let name = former.name(transaction);
-        let ours = Names::only(ClusterId(7), "16384");
-        assert_eq!(ours.transaction(&name), Some(transaction));
-        assert!(ours.is_registration(&former.prefix()) && ours.is_registration(&ours.prefix()));
-        assert!(!ours.is_registration(&name));
+        let own_names = Names::only(ClusterId(7), "16384");
+        assert_eq!(own_names.transaction(&name), Some(transaction));
+        assert!(
+            own_names.is_registration(&former.prefix())
+                && own_names.is_registration(&own_names.prefix())
+        );
+        assert!(!own_names.is_registration(&name));
         let node = names("node5");
-        assert_eq!(ours.transaction(&node.name(transaction)), None);
-        assert!(!ours.is_registration(&node.prefix()));
+        assert_eq!(own_names.transaction(&node.name(transaction)), None);
+        assert!(!own_names.is_registration(&node.prefix()));
         // A node may previously have run as the only participant in its database.
         assert_eq!(names("node6").proven(&name), Some(transaction));
         assert_eq!(names("node6").transaction(&name), None);

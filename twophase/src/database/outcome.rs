@@ -1,7 +1,7 @@
 //! Commits or rolls back a prepared transaction. The outcome counts as applied only once the
 //! database has confirmed it.
 
-use super::{Database, Dialect, Discrepancy, Finish, HAS_ROW, jobs::Retry};
+use super::{Database, Dialect, Discrepancy, FinishResponse, HAS_ROW, jobs::Retry};
 use bytes::Bytes;
 use consensus_core::contract::atomic_commit::{Outcome, Transaction};
 use std::string::String;
@@ -24,7 +24,7 @@ pub(super) struct Decision {
 }
 
 /// The result of one attempt.
-enum Tried {
+enum AttemptResult {
     /// The outcome is applied, or the database definitely contradicts it.
     Settled(Option<Discrepancy>),
     NotYet(String),
@@ -39,9 +39,9 @@ impl<D: Dialect> Database<D> {
         let settled = loop {
             let tried = self.try_to_decide(decision, &mut done_at, &mut proof);
             match tried.await {
-                Ok(Tried::Settled(settled)) => break settled,
-                Ok(Tried::NotYet(why)) => self.note(&why),
-                Err(why) => self.note_error(&why, &tries),
+                Ok(AttemptResult::Settled(settled)) => break settled,
+                Ok(AttemptResult::NotYet(reason)) => self.note(&reason),
+                Err(error) => self.note_error(&error, &tries),
             }
             tries.pause().await;
         };
@@ -62,7 +62,7 @@ impl<D: Dialect> Database<D> {
         decision: &Decision,
         done_at: &mut Option<String>,
         proof: &mut Bytes,
-    ) -> Result<Tried, D::Error> {
+    ) -> Result<AttemptResult, D::Error> {
         let mut pooled = self.decisions.checkout().await?;
         let (name, outcome) = (&decision.name, decision.outcome);
         if outcome == Outcome::Commit && decision.redo.is_empty() {
@@ -74,22 +74,24 @@ impl<D: Dialect> Database<D> {
         }
         let finish = self.dialect.finish(&mut pooled.session, name, outcome);
         let finish = finish.await?;
-        let is_unconfirmed = matches!(finish, Finish::Unconfirmed(_));
+        let is_unconfirmed = matches!(finish, FinishResponse::Unconfirmed(_));
         let server = Some(self.dialect.identity(&pooled.session));
         let tried = match finish {
-            Finish::NotFound if *done_at == server => self.confirm(&mut pooled.session).await?,
-            Finish::NotFound => self.prove(&mut pooled.session, decision, proof).await?,
-            Finish::NotYet(why) => Tried::NotYet(why),
-            Finish::Unconfirmed(why) => {
-                *done_at = server;
-                Tried::NotYet(why)
+            FinishResponse::NotFound if *done_at == server => {
+                self.confirm(&mut pooled.session).await?
             }
-            Finish::Confirmed => {
+            FinishResponse::NotFound => self.prove(&mut pooled.session, decision, proof).await?,
+            FinishResponse::NotYet(reason) => AttemptResult::NotYet(reason),
+            FinishResponse::Unconfirmed(reason) => {
                 *done_at = server;
-                Tried::Settled(None)
+                AttemptResult::NotYet(reason)
+            }
+            FinishResponse::Confirmed => {
+                *done_at = server;
+                AttemptResult::Settled(None)
             }
         };
-        let is_done = matches!(tried, Tried::Settled(None)) && outcome == Outcome::Commit;
+        let is_done = matches!(tried, AttemptResult::Settled(None)) && outcome == Outcome::Commit;
         let has_row = match decision.redo.is_empty() {
             // Only the first release prepared transactions without a marker row, and it used its
             // own names.
@@ -121,9 +123,9 @@ impl<D: Dialect> Database<D> {
     }
 
     /// Waits for the durability of a commit that is visible but may not have reached a standby yet.
-    async fn confirm(&self, session: &mut D::Session) -> Result<Tried, D::Error> {
-        let why = self.dialect.settle(session).await?;
-        Ok(why.map_or(Tried::Settled(None), Tried::NotYet))
+    async fn confirm(&self, session: &mut D::Session) -> Result<AttemptResult, D::Error> {
+        let reason = self.dialect.settle(session).await?;
+        Ok(reason.map_or(AttemptResult::Settled(None), AttemptResult::NotYet))
     }
 
     /// Determines the outcome of a transaction that is not prepared. Its absence alone proves
@@ -134,7 +136,7 @@ impl<D: Dialect> Database<D> {
         session: &mut D::Session,
         decision: &Decision,
         proof: &Bytes,
-    ) -> Result<Tried, D::Error> {
+    ) -> Result<AttemptResult, D::Error> {
         let Decision {
             transaction,
             name,
@@ -171,19 +173,21 @@ impl<D: Dialect> Database<D> {
             {
                 self.dialect.mark(session, &[first_name]).await?;
                 self.take_over(*transaction);
-                Tried::Settled(None)
+                AttemptResult::Settled(None)
             }
             // An administrator finished it in the database, and there is no record of how.
             (Outcome::Commit, None) if *is_chosen && !has_rows => {
-                Tried::Settled(Some(Discrepancy::Forgotten))
+                AttemptResult::Settled(Some(Discrepancy::Forgotten))
             }
             (Outcome::Commit, None) if self.dialect.has_forgotten(session, redo).await? => {
-                Tried::Settled(Some(Discrepancy::Unproven))
+                AttemptResult::Settled(Some(Discrepancy::Unproven))
             }
-            (Outcome::Commit, _) => Tried::Settled(Some(Discrepancy::Missing)),
-            (Outcome::Abort, Some(Outcome::Commit)) => Tried::Settled(Some(Discrepancy::Committed)),
+            (Outcome::Commit, _) => AttemptResult::Settled(Some(Discrepancy::Missing)),
+            (Outcome::Abort, Some(Outcome::Commit)) => {
+                AttemptResult::Settled(Some(Discrepancy::Committed))
+            }
             // It is not committed. If it is found prepared later, it is rolled back then.
-            (Outcome::Abort, _) => Tried::Settled(None),
+            (Outcome::Abort, _) => AttemptResult::Settled(None),
         })
     }
 
@@ -191,8 +195,8 @@ impl<D: Dialect> Database<D> {
     /// proof of its commits, so those that the log replays are assumed to be applied, as that
     /// release did, and are listed.
     pub(super) async fn is_first_run(&self, session: &mut D::Session) -> Result<bool, D::Error> {
-        if let Some(known) = self.first_run.get() {
-            return Ok(*known);
+        if let Some(cached) = self.first_run.get() {
+            return Ok(*cached);
         }
         let registered = self.names.prefix();
         let first = match self.dialect.markers(session).await? {
@@ -219,8 +223,8 @@ impl<D: Dialect> Database<D> {
             return self.decide(decision).await;
         }
         let mut tries = Retry::default();
-        while let Err(why) = self.try_to_settle(decision).await {
-            self.note_error(&why, &tries);
+        while let Err(discrepancy) = self.try_to_settle(decision).await {
+            self.note_error(&discrepancy, &tries);
             tries.pause().await;
         }
         if tries.count > 0 {
@@ -233,10 +237,13 @@ impl<D: Dialect> Database<D> {
     /// outcome.
     async fn try_to_settle(&self, decision: &Decision) -> Result<(), D::Error> {
         let transaction = decision.transaction;
-        let why = self.unsettled().get(&transaction).copied();
+        let discrepancy = self.unsettled().get(&transaction).copied();
         let mut pooled = self.decisions.checkout().await?;
         let (session, name) = (&mut pooled.session, &decision.name);
-        let is_committed = matches!(why, Some(Discrepancy::Committed | Discrepancy::Unknown));
+        let is_committed = matches!(
+            discrepancy,
+            Some(Discrepancy::Committed | Discrepancy::Unknown)
+        );
         match decision.outcome {
             Outcome::Commit => {
                 // Write the marker row, so that the commit is not reported missing again.

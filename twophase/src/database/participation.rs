@@ -65,11 +65,11 @@ impl<D: Dialect> Participation<D> {
         let database = Arc::new(Database::new(dialect, names, limits));
         let survey = match database.survey(true).await {
             Ok(survey) => Some(survey),
-            Err(why) if database.dialect.is_transient(&why) => {
-                database.note(&why.to_string());
+            Err(error) if database.dialect.is_transient(&error) => {
+                database.note(&error.to_string());
                 None
             }
-            Err(why) => return Err(why),
+            Err(error) => return Err(error),
         };
         let (inputs, steps) = unbounded_channel();
         let outbox = Arc::<Outbox>::default();
@@ -115,7 +115,9 @@ impl<D: Dialect> Resource for Participation<D> {
         let step = match event {
             Event::Prepare { transaction, work } => Step::Prepare(transaction, work),
             Event::Commit { transaction, redo } => {
-                self.database.commits().told(transaction, Outcome::Commit);
+                self.database
+                    .commits()
+                    .record_outcome(transaction, Outcome::Commit);
                 Step::Decide(transaction, Outcome::Commit, redo)
             }
             Event::Abort { transaction } => Step::Decide(transaction, Outcome::Abort, Bytes::new()),

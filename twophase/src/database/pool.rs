@@ -39,10 +39,11 @@ impl<D: Dialect> Pool<D> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes the connections that were already idle at `asked`, the time of a request that got no
-    /// response. Their server may have lost power, and each would take a full timeout to fail.
-    pub(super) fn close_idle(&self, asked: Instant) {
-        self.idle().retain(|(since, _)| *since > asked);
+    /// Closes the connections that were already idle at `requested_at`, the time of a request that
+    /// got no response. Their server may have lost power, and each would take a full timeout to
+    /// fail.
+    pub(super) fn close_idle(&self, requested_at: Instant) {
+        self.idle().retain(|(since, _)| *since > requested_at);
     }
 
     /// Waits for a free slot in the pool, but not for the server to become available.

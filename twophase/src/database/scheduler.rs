@@ -70,7 +70,7 @@ pub(super) struct Scheduler<D: Dialect> {
     jobs: JoinSet<JobResult<D::Backend>>,
     busy: BTreeMap<Transaction, ActiveJob>,
     /// The transactions that are prepared in the database, with their names.
-    held: BTreeMap<Transaction, String>,
+    prepared: BTreeMap<Transaction, String>,
     /// Unfinished transactions for which this participant has voted yes.
     voted: BTreeSet<Transaction>,
     /// The subset of `voted` that was recovered from the log without a proof in `redo`. The first
@@ -81,9 +81,9 @@ pub(super) struct Scheduler<D: Dialect> {
     committed: BTreeSet<Transaction>,
     /// The subset of `committed` that only this participant can have prepared, until it has been
     /// compared with the remembered commits.
-    own: Vec<Transaction>,
-    /// The members of `own` that this participant does not remember. Their abort is only presumed,
-    /// because the log may be an older copy.
+    own_commits: Vec<Transaction>,
+    /// The members of `own_commits` that this participant does not remember. Their abort is only
+    /// presumed, because the log may be an older copy.
     unknown: BTreeSet<Transaction>,
     /// Whether the protocol has sent any input. It restores the remembered commits first.
     is_restored: bool,
@@ -113,11 +113,11 @@ impl<D: Dialect> Scheduler<D> {
             outbox,
             jobs: JoinSet::new(),
             busy: BTreeMap::new(),
-            held: BTreeMap::new(),
+            prepared: BTreeMap::new(),
             voted: BTreeSet::new(),
             unproven: BTreeSet::new(),
             committed: BTreeSet::new(),
-            own: Vec::new(),
+            own_commits: Vec::new(),
             unknown: BTreeSet::new(),
             is_restored: false,
             undone: BTreeMap::new(),
@@ -216,18 +216,18 @@ impl<D: Dialect> Scheduler<D> {
         let given_up = Arc::<Notify>::default();
         let busy = ActiveJob::Preparing(Arc::clone(&given_up), None);
         self.busy.insert(transaction, busy);
-        let stale = self.held.remove(&transaction);
+        let stale = self.prepared.remove(&transaction);
         self.jobs.spawn(async move {
             // Run in a separate task, so that a panic in the work becomes a no vote. The panic
             // closes the connection, which rolls back.
-            let mut apart = JoinSet::new();
-            apart.spawn(async move {
+            let mut task = JoinSet::new();
+            task.spawn(async move {
                 let prepared = database.prepare(transaction, bytes, &*work, &given_up, stale);
                 prepared.await
             });
             let reason = Bytes::from_static(b"the work panicked");
-            let ended = apart.join_next().await.and_then(Result::ok);
-            let (vote, remains) = ended.unwrap_or((Vote::No { reason }, Leftovers::NOTHING));
+            let result = task.join_next().await.and_then(Result::ok);
+            let (vote, remains) = result.unwrap_or((Vote::No { reason }, Leftovers::EMPTY));
             JobResult::Voted(transaction, vote, remains)
         });
     }
@@ -235,7 +235,7 @@ impl<D: Dialect> Scheduler<D> {
     fn voted(&mut self, transaction: Transaction, vote: Vote, remains: Leftovers<D::Backend>) {
         if let Vote::Yes { .. } = vote {
             let name = self.database.names.name(transaction);
-            self.held.insert(transaction, name);
+            self.prepared.insert(transaction, name);
             self.voted.insert(transaction);
             self.unproven.remove(&transaction);
             self.database.commits().voted(transaction);
@@ -259,16 +259,16 @@ impl<D: Dialect> Scheduler<D> {
         }
     }
 
-    fn cleared(&mut self, transaction: Transaction, why: Option<Discrepancy>) {
+    fn cleared(&mut self, transaction: Transaction, discrepancy: Option<Discrepancy>) {
         let decided = match self.busy.remove(&transaction) {
             Some(ActiveJob::Clearing(decided)) => decided,
             _ => None,
         };
-        if let Some(ended) = &mut self.surveying {
-            ended.insert(transaction);
+        if let Some(finished) = &mut self.surveying {
+            finished.insert(transaction);
         }
-        if let Some(why) = why {
-            self.contradicted(transaction, why);
+        if let Some(discrepancy) = discrepancy {
+            self.contradicted(transaction, discrepancy);
         }
         if let Some((outcome, redo)) = decided {
             self.decide(transaction, outcome, redo);
@@ -293,8 +293,8 @@ impl<D: Dialect> Scheduler<D> {
             None => {}
         }
         let voted = self.voted.contains(&transaction);
-        let held = self.held.get(&transaction);
-        let outcome = match (outcome, held) {
+        let prepared = self.prepared.get(&transaction);
+        let outcome = match (outcome, prepared) {
             (Outcome::Commit, _) => outcome,
             (Outcome::Abort, _) if voted => outcome,
             // Nothing is prepared, and no operator has committed a transaction that an earlier run
@@ -318,8 +318,8 @@ impl<D: Dialect> Scheduler<D> {
                     // as proof for the operator who settles it.
                     commits.open(transaction);
                     drop(commits);
-                    let why = Discrepancy::Forgotten;
-                    self.database.unsettled().insert(transaction, why);
+                    let discrepancy = Discrepancy::Forgotten;
+                    self.database.unsettled().insert(transaction, discrepancy);
                     // Wake the node, which counts the unsettled transactions.
                     self.outbox.wake();
                     return;
@@ -344,33 +344,33 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     fn decision(&self, transaction: Transaction, outcome: Outcome, redo: Bytes) -> Decision {
-        let held = self.held.get(&transaction).cloned();
+        let prepared = self.prepared.get(&transaction).cloned();
         Decision {
             transaction,
-            seen: held.is_some() || self.voted.contains(&transaction),
-            unproven: held.is_none() && self.unproven.contains(&transaction),
-            name: held.unwrap_or_else(|| self.database.names.name(transaction)),
+            seen: prepared.is_some() || self.voted.contains(&transaction),
+            unproven: prepared.is_none() && self.unproven.contains(&transaction),
+            name: prepared.unwrap_or_else(|| self.database.names.name(transaction)),
             outcome,
             redo,
             is_chosen: false,
         }
     }
 
-    fn contradicted(&mut self, transaction: Transaction, why: Discrepancy) {
+    fn contradicted(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
         self.busy.remove(&transaction);
-        self.held.remove(&transaction);
+        self.prepared.remove(&transaction);
         // Keep a retry from mistaking it for a commit of the first release.
         self.voted.insert(transaction);
         self.unproven.remove(&transaction);
         let is_unknown = self.unknown.contains(&transaction);
-        let listed = match why {
+        let reported = match discrepancy {
             Discrepancy::Committed if is_unknown => Discrepancy::Unknown,
-            why => why,
+            discrepancy => discrepancy,
         };
-        self.database.unsettled().insert(transaction, listed);
+        self.database.unsettled().insert(transaction, reported);
         // Wake the node, which counts the unsettled transactions.
         self.outbox.wake();
-        if why == Discrepancy::Committed {
+        if discrepancy == Discrepancy::Committed {
             // Save it in a checkpoint, because the protocol does not repeat an abort after a
             // restart.
             let mut commits = self.database.commits();
@@ -385,7 +385,7 @@ impl<D: Dialect> Scheduler<D> {
 
     fn done(&mut self, transaction: Transaction, outcome: Outcome) {
         self.busy.remove(&transaction);
-        self.held.remove(&transaction);
+        self.prepared.remove(&transaction);
         self.voted.remove(&transaction);
         self.unproven.remove(&transaction);
         self.undone.remove(&transaction);
@@ -393,8 +393,8 @@ impl<D: Dialect> Scheduler<D> {
         self.unknown.remove(&transaction);
         self.chosen.remove(&transaction);
         self.database.unsettled().remove(&transaction);
-        if let Some(ended) = &mut self.surveying {
-            ended.insert(transaction);
+        if let Some(finished) = &mut self.surveying {
+            finished.insert(transaction);
         }
         if outcome == Outcome::Commit {
             self.committed(transaction);
@@ -446,7 +446,7 @@ impl<D: Dialect> Scheduler<D> {
             is_chosen: true,
             ..self.decision(transaction, outcome, Bytes::new())
         };
-        let is_prepared = self.held.contains_key(&transaction);
+        let is_prepared = self.prepared.contains_key(&transaction);
         self.busy.insert(transaction, ActiveJob::Deciding);
         self.database.commits().open(transaction);
         let database = Arc::clone(&self.database);
@@ -470,14 +470,14 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     /// Handles a database state that contradicts the outcome that an operator chose.
-    fn not_settled(&mut self, transaction: Transaction, why: Discrepancy) {
+    fn not_settled(&mut self, transaction: Transaction, discrepancy: Discrepancy) {
         // Drop an outcome chosen in the meantime, which referred to the previous discrepancy.
         self.chosen.remove(&transaction);
-        self.contradicted(transaction, why);
-        if why == Discrepancy::Missing {
+        self.contradicted(transaction, discrepancy);
+        if discrepancy == Discrepancy::Missing {
             // The protocol may have forgotten the transaction, and would not replay its commit
             // after a restart.
-            self.database.commits().misses(transaction);
+            self.database.commits().record_missing(transaction);
             self.wake_for_checkpoint();
         }
     }
@@ -499,7 +499,7 @@ impl<D: Dialect> Scheduler<D> {
                         }
                         break JobResult::Surveyed(survey);
                     }
-                    Err(why) => database.note_error(&why, &tries),
+                    Err(error) => database.note_error(&error, &tries),
                 }
                 tries.pause().await;
             }
@@ -510,28 +510,28 @@ impl<D: Dialect> Scheduler<D> {
     /// committed, and reports the rest to the protocol, which knows which to abort and which are in
     /// doubt.
     fn surveyed(&mut self, survey: Survey, is_first: bool) {
-        let ended = mem::take(&mut self.surveying).unwrap_or_default();
+        let finished = mem::take(&mut self.surveying).unwrap_or_default();
         if !self.is_surveyed {
             self.is_surveyed = true;
-            (self.committed, self.own) = (survey.committed, survey.own);
+            (self.committed, self.own_commits) = (survey.committed, survey.own_commits);
         }
-        let mut found = Vec::new();
+        let mut discovered = Vec::new();
         for (transaction, name) in survey.prepared {
-            if ended.contains(&transaction) || self.busy.contains_key(&transaction) {
+            if finished.contains(&transaction) || self.busy.contains_key(&transaction) {
                 continue;
             }
-            self.held.insert(transaction, name);
+            self.prepared.insert(transaction, name);
             let is_committed = self.database.commits().contains(transaction);
             if is_committed {
                 // A lagging standby has taken over.
                 self.apply_outcome(transaction, Outcome::Commit, Bytes::new());
             } else {
-                found.push(transaction);
+                discovered.push(transaction);
             }
         }
-        let unknown = self.committed_by_hand();
+        let unknown = self.unlogged_commits();
         self.unknown.extend(&unknown);
-        found.extend(unknown);
+        discovered.extend(unknown);
         self.database.list_lost();
         self.wake_for_checkpoint();
         let undone = self.undone.iter();
@@ -540,8 +540,8 @@ impl<D: Dialect> Scheduler<D> {
         for (transaction, (outcome, redo)) in undone {
             self.apply_outcome(transaction, outcome, redo);
         }
-        if is_first || !found.is_empty() {
-            self.report(found);
+        if is_first || !discovered.is_empty() {
+            self.report(discovered);
         }
     }
 
@@ -552,12 +552,12 @@ impl<D: Dialect> Scheduler<D> {
     ///   committed the transaction in the database. The coordinator aborted it and may not repeat
     ///   that decision, but this node's protocol does once the transaction is reported to it.
     /// - The log is an older copy, and the commit was correct.
-    fn committed_by_hand(&mut self) -> Vec<Transaction> {
+    fn unlogged_commits(&mut self) -> Vec<Transaction> {
         if !self.is_restored {
             return Vec::new();
         }
         let commits = self.database.commits();
-        self.own.retain(|transaction| {
+        self.own_commits.retain(|transaction| {
             self.committed.contains(transaction)
                 && !self.voted.contains(transaction)
                 && !self.undone.contains_key(transaction)
@@ -569,9 +569,9 @@ impl<D: Dialect> Scheduler<D> {
         // Unless a disk is slow, at most one transaction per connection is between prepare and
         // vote. A larger number means commits that the protocol is about to replay, or a log so
         // much older than the database that an operator could not compare them all.
-        match self.own.len() > self.database.limits.connections {
+        match self.own_commits.len() > self.database.limits.connections {
             true => Vec::new(),
-            false => mem::take(&mut self.own),
+            false => mem::take(&mut self.own_commits),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Survey of a database: lists this participant's prepared transactions, and checks for missing
 //! commits.
 
-use super::{Database, Dialect, Prepared, audit::Compared, claim::Claimed};
+use super::{Database, Dialect, Prepared, audit::AuditFindings, claim::ClaimGuard};
 use consensus_core::contract::atomic_commit::Transaction;
 use std::{collections::BTreeSet, string::String, time::Instant, vec::Vec};
 
@@ -13,27 +13,27 @@ pub(super) struct Survey {
     /// First survey only: the transactions whose commit a marker row proves.
     pub(super) committed: BTreeSet<Transaction>,
     /// The subset of `committed` whose rows no other participant can have written.
-    pub(super) own: Vec<Transaction>,
+    pub(super) own_commits: Vec<Transaction>,
 }
 
 impl<D: Dialect> Database<D> {
     /// This participant's prepared transactions.
     pub(crate) async fn list(&self) -> Result<Vec<Prepared>, D::Error> {
         let mut pooled = self.decisions.checkout().await?;
-        let listed = self.dialect.list(&mut pooled.session).await?;
+        let prepared_names = self.dialect.list(&mut pooled.session).await?;
         pooled.release_with_reset().await;
-        let ours = listed.into_iter().filter_map(|(name, age)| {
+        let own_prepared = prepared_names.into_iter().filter_map(|(name, age)| {
             let transaction = self.names.transaction(&name)?;
             Some(Prepared { transaction, age })
         });
-        Ok(ours.collect())
+        Ok(own_prepared.collect())
     }
 
     /// Returns the connection that holds the name, and the history of its server.
-    async fn reach(&self) -> Result<(Claimed<'_, D>, String), D::Error> {
+    async fn reach(&self) -> Result<(ClaimGuard<'_, D>, String), D::Error> {
         let mut claimed = self.claimed().await?;
         self.is_first_run(&mut claimed.session).await?;
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         // All new work waits for this connection, for up to half of the work limit. If the server
         // has lost power and another has taken over, time out early enough for waiting work to
         // reach the new server.
@@ -42,7 +42,7 @@ impl<D: Dialect> Database<D> {
         if let Ok(history) = tokio::time::timeout(limit, history).await {
             return Ok((claimed, history?));
         }
-        self.close_idle(asked);
+        self.close_idle(requested_at);
         drop(claimed);
         let mut claimed = self.claimed().await?;
         let history = self.dialect.history(&mut claimed.session).await?;
@@ -57,7 +57,7 @@ impl<D: Dialect> Database<D> {
         // Take this snapshot before reading the rows. Later commits are either on this server or
         // left to the next survey.
         let remembered = self.commits().remembered();
-        let Compared {
+        let AuditFindings {
             without_row,
             in_question,
         } = remembered.compare(&history);
@@ -66,38 +66,40 @@ impl<D: Dialect> Database<D> {
             let names: Vec<_> = names.collect();
             self.dialect.mark(session, &names).await?;
         }
-        let listed = self.dialect.list(session).await?;
-        let named = listed.into_iter().filter_map(|(name, _)| {
+        let prepared_names = self.dialect.list(session).await?;
+        let transactions = prepared_names.into_iter().filter_map(|(name, _)| {
             let transaction = self.names.transaction(&name)?;
             Some((transaction, name))
         });
-        let prepared: Vec<_> = named.collect();
-        let (mut there, mut own) = (BTreeSet::new(), Vec::new());
+        let prepared: Vec<_> = transactions.collect();
+        let (mut present, mut own_names) = (BTreeSet::new(), Vec::new());
         if is_first || !in_question.is_empty() || remembered.misses_any() {
             // Read the rows after the prepared list, so that a transaction that an operator commits
             // in between appears in at least one of them.
             let markers = self.dialect.markers(session).await?.unwrap_or_default();
-            there.extend(markers.iter().filter_map(|name| self.names.proven(name)));
+            present.extend(markers.iter().filter_map(|name| self.names.proven(name)));
             if is_first {
                 let markers = markers.iter().filter(|name| self.names.is_own(name));
-                own.extend(markers.filter_map(|name| self.names.transaction(name)));
+                own_names.extend(markers.filter_map(|name| self.names.transaction(name)));
             }
         }
-        claimed.keep();
+        claimed.put_back();
         // Transactions that are still prepared are not missing: they will be committed again.
-        let held: BTreeSet<_> = prepared
+        let prepared_set: BTreeSet<_> = prepared
             .iter()
             .map(|(transaction, _)| *transaction)
             .collect();
         let mut missing = in_question;
-        missing.retain(|transaction| !there.contains(transaction) && !held.contains(transaction));
+        missing.retain(|transaction| {
+            !present.contains(transaction) && !prepared_set.contains(transaction)
+        });
         let mut commits = self.commits();
-        commits.audited(&remembered, history, &missing, &there);
-        let committed = if is_first { there } else { BTreeSet::new() };
+        commits.audited(&remembered, history, &missing, &present);
+        let committed = if is_first { present } else { BTreeSet::new() };
         Ok(Survey {
             prepared,
             committed,
-            own,
+            own_commits: own_names,
         })
     }
 

@@ -15,8 +15,11 @@ pub struct Unsettled {
 }
 
 impl Unsettled {
-    pub(crate) const fn new(transaction: Transaction, why: Discrepancy) -> Self {
-        Self { transaction, why }
+    pub(crate) const fn new(transaction: Transaction, discrepancy: Discrepancy) -> Self {
+        Self {
+            transaction,
+            why: discrepancy,
+        }
     }
 }
 

@@ -44,28 +44,28 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
     if setting("wsrep_on") == "ON" {
         return Err(MysqlError::Galera);
     }
-    let refuse = |setting, value: &str, because, wanted| {
+    let refuse = |setting, value: &str, consequence, required| {
         let value = value.into();
         Err(MysqlError::Unsafe {
             setting,
             value,
-            because,
-            wanted,
+            because: consequence,
+            wanted: required,
         })
     };
     let flush = "innodb_flush_log_at_trx_commit";
     if !["1", "3"].contains(&setting(flush)) {
-        let because = "so a crash can lose prepared and committed transactions";
-        return refuse(flush, setting(flush), because, "1");
+        let consequence = "so a crash can lose prepared and committed transactions";
+        return refuse(flush, setting(flush), consequence, "1");
     }
     if setting("log_bin") == "ON" && setting("sync_binlog") != "1" {
-        let because = "so a crash can leave its binary log inconsistent with its tables";
-        return refuse("sync_binlog", setting("sync_binlog"), because, "1");
+        let consequence = "so a crash can leave its binary log inconsistent with its tables";
+        return refuse("sync_binlog", setting("sync_binlog"), consequence, "1");
     }
     let legacy = "legacy_xa_rollback_at_disconnect";
     if setting(legacy) == "ON" {
-        let because = "so a lost connection rolls back its prepared transaction";
-        return refuse(legacy, "ON", because, "OFF");
+        let consequence = "so a lost connection rolls back its prepared transaction";
+        return refuse(legacy, "ON", consequence, "OFF");
     }
     // MySQL has further values, and its replicas also report ON.
     if !["", "OFF", "0"].contains(&setting("read_only")) {
@@ -87,14 +87,14 @@ fn is_new_enough(version: &str) -> bool {
 
 /// Checks at startup that the role has the required privileges, and creates the marker table.
 pub(super) async fn prepare_database(session: &mut Session) -> Result<(), MysqlError> {
-    let named: Vec<Option<String>> = session.query("SELECT DATABASE()").await?;
-    if named.first().is_none_or(Option::is_none) {
+    let database_name: Vec<Option<String>> = session.query("SELECT DATABASE()").await?;
+    if database_name.first().is_none_or(Option::is_none) {
         return Err(MysqlError::NoDatabase);
     }
-    if let Err(why) = session.run("XA RECOVER").await {
-        return Err(match why {
-            MysqlError::Database(why @ mysql_async::Error::Server(_)) => {
-                MysqlError::MayNotRecover(super::describe_error(&why))
+    if let Err(error) = session.run("XA RECOVER").await {
+        return Err(match error {
+            MysqlError::Database(error @ mysql_async::Error::Server(_)) => {
+                MysqlError::MayNotRecover(super::describe_error(&error))
             }
             other => other,
         });
@@ -118,26 +118,26 @@ pub(super) async fn not_transactional(session: &mut Session) -> Result<Option<St
 /// Creates the marker table only after checking that it is missing, because `CREATE TABLE` waits
 /// for every in-doubt transaction that uses the table.
 async fn make_markers(session: &mut Session) -> Result<(), MysqlError> {
-    let look = "SELECT name, decided FROM atomic_commit_outcome LIMIT 0";
-    let made = match session.run(look).await {
-        Err(why) if is(&why, UNKNOWN_TABLE) => session.run(MAKE_MARKERS).await,
-        looked => looked,
+    let probe_sql = "SELECT name, decided FROM atomic_commit_outcome LIMIT 0";
+    let created = match session.run(probe_sql).await {
+        Err(error) if has_code(&error, UNKNOWN_TABLE) => session.run(MAKE_MARKERS).await,
+        result => result,
     };
-    match made {
+    match created {
         // Another participant in this database has just created it.
-        Err(why) if is(&why, TABLE_EXISTS) => Ok(()),
-        Err(MysqlError::Database(why @ mysql_async::Error::Server(_))) => {
+        Err(error) if has_code(&error, TABLE_EXISTS) => Ok(()),
+        Err(MysqlError::Database(error @ mysql_async::Error::Server(_))) => {
             Err(MysqlError::NoMarkers {
-                why: super::describe_error(&why),
+                why: super::describe_error(&error),
                 make: MAKE_MARKERS,
             })
         }
-        made => made,
+        created => created,
     }
 }
 
 /// Whether the server responded with this error code.
-pub(super) fn is(error: &MysqlError, code: u16) -> bool {
+pub(super) fn has_code(error: &MysqlError, code: u16) -> bool {
     matches!(error, MysqlError::Database(mysql_async::Error::Server(said)) if said.code == code)
 }
 
@@ -147,7 +147,7 @@ mod tests {
     use std::string::ToString as _;
 
     /// Checks typical server settings, with `changed` overriding some.
-    fn judged(changed: &[(&str, &str)]) -> String {
+    fn verdict(changed: &[(&str, &str)]) -> String {
         let safe = [
             ("version", "10.11.19-MariaDB-0+deb12u1"),
             ("innodb_flush_log_at_trx_commit", "1"),
@@ -157,14 +157,18 @@ mod tests {
         ];
         let settings = safe.iter().chain(changed);
         let settings = settings.map(|(name, value)| (name.to_string(), value.to_string()));
-        check_settings(&settings.collect()).map_or_else(|why| why.to_string(), |()| "fit".into())
+        check_settings(&settings.collect())
+            .map_or_else(|error| error.to_string(), |()| "fit".into())
     }
 
     #[test]
     fn rejection_names_the_setting_and_the_remedy() {
-        assert_eq!(judged(&[]), "fit");
-        assert_eq!(judged(&[("version", "8.0.30"), ("wsrep_on", "OFF")]), "fit");
-        assert_eq!(judged(&[("log_bin", "OFF"), ("sync_binlog", "0")]), "fit");
+        assert_eq!(verdict(&[]), "fit");
+        assert_eq!(
+            verdict(&[("version", "8.0.30"), ("wsrep_on", "OFF")]),
+            "fit"
+        );
+        assert_eq!(verdict(&[("log_bin", "OFF"), ("sync_binlog", "0")]), "fit");
         for (name, value, way_out) in [
             ("version", "10.4.32-MariaDB", "MariaDB 10.5 or newer"),
             ("version", "8.0.29", "MySQL 8.0.30 or newer"),
@@ -176,7 +180,7 @@ mod tests {
             ("wsrep_on", "ON", "use a server of its own"),
             ("read_only", "ON", "connect to the primary"),
         ] {
-            let rejected = judged(&[(name, value)]);
+            let rejected = verdict(&[(name, value)]);
             let names_it = name == "version" || rejected.contains(name);
             assert!(names_it && rejected.contains(way_out), "{rejected}");
         }

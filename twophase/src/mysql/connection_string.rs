@@ -61,12 +61,12 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
              which the server converts for each column"
         )));
     }
-    let mut opts = Opts::from_url(&rest).map_err(|why| match why {
+    let mut opts = Opts::from_url(&rest).map_err(|error| match error {
         UrlError::UnknownParameter { .. } => invalid(format!(
-            "{why}: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, with only the parameters in \
+            "{error}: write mysql://USER:PASSWORD@HOST:PORT/DATABASE, with only the parameters in \
              docs/reference/mysql.md"
         )),
-        _ => invalid(why.to_string()),
+        _ => invalid(error.to_string()),
     })?;
     let client = ClientFiles::new(certificate, key, "ssl-cert and ssl-key")?;
     let implied = match (&ca, &client) {

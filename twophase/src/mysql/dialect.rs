@@ -2,11 +2,11 @@
 
 use super::{
     Isolation, MysqlError, Settings,
-    checks::{check, is, not_transactional, prepare_database},
+    checks::{check, has_code, not_transactional, prepare_database},
     describe_error,
     session::{ALL, Backend, Session, State, convert, idle},
 };
-use crate::database::{Dialect, Finish, HAS_ROW, Names, Preparation, idle_max};
+use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, idle_max};
 use bytes::Bytes;
 use consensus_core::contract::atomic_commit::Outcome;
 use mysql_async::DriverError;
@@ -99,10 +99,13 @@ impl MySql {
             Ok(mut session) => {
                 prepare_database(&mut session).await?;
                 if let Some(tables) = not_transactional(&mut session).await? {
-                    let listed = listed(&mut session).await?;
+                    let prepared = list_prepared(&mut session).await?;
                     // Start anyway if transactions are prepared, so that their outcomes can be
                     // applied. New work is rejected.
-                    if !listed.iter().any(|name| names.transaction(name).is_some()) {
+                    if !prepared
+                        .iter()
+                        .any(|name| names.transaction(name).is_some())
+                    {
                         return Err(MysqlError::NotTransactional(tables));
                     }
                 }
@@ -110,7 +113,7 @@ impl MySql {
             }
             // Start anyway, because this replica may be about to take over.
             Err(MysqlError::ReadOnly) => None,
-            Err(why) => return Err(why),
+            Err(error) => return Err(error),
         };
         let dialect = Self {
             settings,
@@ -163,28 +166,28 @@ impl MySql {
         session: &mut Session,
         name: &str,
         outcome: Outcome,
-        answer: Finish,
-    ) -> Result<Finish, MysqlError> {
+        response: FinishResponse,
+    ) -> Result<FinishResponse, MysqlError> {
         if outcome == Outcome::Abort {
-            return Ok(answer);
+            return Ok(response);
         }
-        let is_there = is_marked(session, name).await?;
+        let has_marker = is_marked(session, name).await?;
         if self.is_closed(session) {
             // A switchover was detected in the meantime, and a survey may already have queried the
             // new primary.
             return Err(MysqlError::ReadOnly);
         }
         let mut vanished = lock(&self.vanished);
-        if is_there {
+        if has_marker {
             vanished.remove(name);
-            return Ok(Finish::Confirmed);
+            return Ok(FinishResponse::Confirmed);
         }
-        if answer == Finish::Confirmed {
+        if response == FinishResponse::Confirmed {
             vanished.insert(name.into());
         }
         Ok(match vanished.contains(name) {
-            true => Finish::NotYet(VANISHED.into()),
-            false => Finish::NotFound,
+            true => FinishResponse::NotYet(VANISHED.into()),
+            false => FinishResponse::NotFound,
         })
     }
 }
@@ -200,12 +203,12 @@ impl MySql {
         if self.is_closed(session) {
             return false;
         }
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let lost = *lock(&self.lost);
         match session.is_alive(lost).await {
             Ok(is_alive) => return is_alive,
             Err(MysqlError::ReadOnly) => self.leave_server(),
-            Err(_) => self.close_idle(asked),
+            Err(_) => self.close_idle(requested_at),
         }
         false
     }
@@ -242,7 +245,7 @@ impl MySql {
         Ok(session)
     }
 
-    async fn look_at_tables(&self, session: &mut Session) -> Result<(), MysqlError> {
+    async fn check_tables(&self, session: &mut Session) -> Result<(), MysqlError> {
         let tables = not_transactional(session).await?;
         *lock(&self.not_transactional) = tables;
         Ok(())
@@ -296,9 +299,9 @@ impl Dialect for MySql {
         }
     }
 
-    fn close_idle(&self, asked: Instant) {
+    fn close_idle(&self, requested_at: Instant) {
         let mut lost = lock(&self.lost);
-        *lost = asked.max(*lost);
+        *lost = requested_at.max(*lost);
     }
 
     fn is_closed(&self, session: &Session) -> bool {
@@ -318,12 +321,12 @@ impl Dialect for MySql {
         session
             .run(&format!("SET SESSION wait_timeout = {idle}"))
             .await?;
-        let taken: Vec<Option<u8>> =
+        let acquired: Vec<Option<u8>> =
             convert(session.execute("SELECT GET_LOCK(?, 1)", name).await?)?;
-        session.has_name = taken == [Some(1)];
+        session.has_name = acquired == [Some(1)];
         // Another server may have taken over. Check its tables now, while new work waits for the
         // claim.
-        self.look_at_tables(session).await?;
+        self.check_tables(session).await?;
         Ok(session.has_name)
     }
 
@@ -368,9 +371,9 @@ impl Dialect for MySql {
     }
 
     async fn prepare(&self, session: &mut Session, name: &str) -> Result<Preparation, MysqlError> {
-        let rejected = |why: &MysqlError| {
-            let why = format!("the work has ended its transaction, or an error has: {why}");
-            Ok(Preparation::Refused(why))
+        let rejected = |error: &MysqlError| {
+            let reason = format!("the work has ended its transaction, or an error has: {error}");
+            Ok(Preparation::Refused(reason))
         };
         if self.is_closed(session) {
             // A switchover was detected during the work.
@@ -378,22 +381,22 @@ impl Dialect for MySql {
             return Ok(Preparation::Refused(MysqlError::ReadOnly.to_string()));
         }
         let written = match session.rows_written().await {
-            Err(why) if is(&why, code::WRONG_STATE) => {
+            Err(error) if has_code(&error, code::WRONG_STATE) => {
                 self.roll_back(session, name).await?;
-                return rejected(&why);
+                return rejected(&error);
             }
             written => written?,
         };
         // Restore the idle timeout, which the work may have changed. If this participant's machine
         // fails, nothing else closes the connection, which keeps all others from finishing its
         // prepared transaction.
-        let idle = idle(self.settings.patience());
+        let idle = idle(self.settings.response_timeout());
         session
             .run(&format!("SET SESSION wait_timeout = {idle}"))
             .await?;
-        if let Err(why) = session.run(&format!("XA END {}", xid(name))).await {
+        if let Err(error) = session.run(&format!("XA END {}", xid(name))).await {
             self.roll_back(session, name).await?;
-            return rejected(&why);
+            return rejected(&error);
         }
         // Only a prepared transaction keeps its read locks. If they were released now, reads in
         // other databases could see newer data, and a total across databases could be wrong.
@@ -412,11 +415,11 @@ impl Dialect for MySql {
             }
             // The server rolled the transaction back. The caller closes the connection and votes
             // no.
-            Err(why) if is_rolled_back(&why) => Err(why),
+            Err(error) if is_rolled_back(&error) => Err(error),
             // After any other error, it is unknown whether the storage engine has prepared the
             // transaction.
-            Err(MysqlError::Database(why)) => Err(MysqlError::Undecided(describe_error(&why))),
-            Err(why) => Err(why),
+            Err(MysqlError::Database(error)) => Err(MysqlError::Undecided(describe_error(&error))),
+            Err(error) => Err(error),
         }
     }
 
@@ -436,10 +439,13 @@ impl Dialect for MySql {
             .await
         {
             Ok(()) => Ok(false),
-            Err(why) if is(&why, code::UNKNOWN_THREAD) || is(&why, code::FOREIGN_THREAD) => {
+            Err(error)
+                if has_code(&error, code::UNKNOWN_THREAD)
+                    || has_code(&error, code::FOREIGN_THREAD) =>
+            {
                 Ok(true)
             }
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         }
     }
 
@@ -447,12 +453,12 @@ impl Dialect for MySql {
     /// marker row in this database, and zero otherwise.
     async fn list(&self, session: &mut Session) -> Result<Vec<(String, Duration)>, MysqlError> {
         self.refresh(session).await?;
-        let names = listed(session).await?;
+        let names = list_prepared(session).await?;
         // Only participants' names have a marker row, and they need no escaping.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == ':';
-        let ours = names.iter().filter(|name| name.chars().all(is_plain));
-        let ours: Vec<_> = ours.map(|name| format!("'{name}'")).collect();
-        if ours.is_empty() {
+        let own_names = names.iter().filter(|name| name.chars().all(is_plain));
+        let own_names: Vec<_> = own_names.map(|name| format!("'{name}'")).collect();
+        if own_names.is_empty() {
             return Ok(names
                 .into_iter()
                 .map(|name| (name, Duration::ZERO))
@@ -465,16 +471,16 @@ impl Dialect for MySql {
         let sql = format!(
             "SELECT name, TIMESTAMPDIFF(SECOND, decided, NOW()) FROM atomic_commit_outcome \
              WHERE name IN ({}) {ALL}",
-            ours.join(", ")
+            own_names.join(", ")
         );
         let ages: Vec<(String, Option<i64>)> = session.query(&sql).await?;
-        let listed = names.into_iter().map(|name| {
+        let prepared = names.into_iter().map(|name| {
             let age = ages.iter().find(|(marked, _)| *marked == name);
             let seconds = age.and_then(|(_, seconds)| *seconds);
             let seconds = seconds.map_or(0, |seconds| seconds.max(0).unsigned_abs());
             (name, Duration::from_secs(seconds))
         });
-        Ok(listed.collect())
+        Ok(prepared.collect())
     }
 
     async fn finish(
@@ -482,7 +488,7 @@ impl Dialect for MySql {
         session: &mut Session,
         name: &str,
         outcome: Outcome,
-    ) -> Result<Finish, MysqlError> {
+    ) -> Result<FinishResponse, MysqlError> {
         self.refresh(session).await?;
         let verb = match outcome {
             Outcome::Commit => "COMMIT",
@@ -493,9 +499,9 @@ impl Dialect for MySql {
         if let Some(mut holder) = holder {
             // After a switchover, the holder still leads to the old primary.
             if self.is_alive(&mut holder).await && holder.run(&sql).await.is_ok() {
-                let done = Finish::Confirmed;
+                let done = FinishResponse::Confirmed;
                 let finish = self.verify(session, name, outcome, done).await?;
-                if finish == Finish::Confirmed && holder.reset().await {
+                if finish == FinishResponse::Confirmed && holder.reset().await {
                     lock(&self.free).push(holder);
                 }
                 if self.is_closed(session) {
@@ -507,26 +513,30 @@ impl Dialect for MySql {
             lock(&self.closing).insert(name.into(), holder.backend.clone());
         }
         if !self.close_holder(session, name).await? {
-            return Ok(Finish::NotYet(STILL_ENDS.into()));
+            return Ok(FinishResponse::NotYet(STILL_ENDS.into()));
         }
         let mut pause = Duration::from_millis(1);
         loop {
-            let answer = match session.run(&sql).await {
-                Ok(()) => Finish::Confirmed,
-                Err(why) if is(&why, code::UNKNOWN_NAME) => {
-                    match listed(session).await?.iter().any(|listed| listed == name) {
-                        true => Finish::NotYet(STILL_ENDS.into()),
-                        false => Finish::NotFound,
+            let response = match session.run(&sql).await {
+                Ok(()) => FinishResponse::Confirmed,
+                Err(error) if has_code(&error, code::UNKNOWN_NAME) => {
+                    match list_prepared(session)
+                        .await?
+                        .iter()
+                        .any(|prepared_name| prepared_name == name)
+                    {
+                        true => FinishResponse::NotYet(STILL_ENDS.into()),
+                        false => FinishResponse::NotFound,
                     }
                 }
-                Err(why) if is_rolled_back(&why) => Finish::NotFound,
-                Err(why) => return Err(why),
+                Err(error) if is_rolled_back(&error) => FinishResponse::NotFound,
+                Err(error) => return Err(error),
             };
-            if !matches!(answer, Finish::NotYet(_)) {
-                return self.verify(session, name, outcome, answer).await;
+            if !matches!(response, FinishResponse::NotYet(_)) {
+                return self.verify(session, name, outcome, response).await;
             }
             if pause > ENDS_WITHIN {
-                return Ok(answer);
+                return Ok(response);
             }
             tokio::time::sleep(pause).await;
             pause *= 2;
@@ -582,13 +592,13 @@ impl Dialect for MySql {
             self.leave_server();
         }
         checked?;
-        self.look_at_tables(session).await?;
+        self.check_tables(session).await?;
         // Restoring a dump recreates the table without a restart, so include its creation time.
-        let made = "SELECT CAST(UNIX_TIMESTAMP(create_time) AS SIGNED) FROM information_schema.tables \
+        let created_sql = "SELECT CAST(UNIX_TIMESTAMP(create_time) AS SIGNED) FROM information_schema.tables \
                     WHERE table_schema = DATABASE() AND table_name = 'atomic_commit_outcome'";
-        let made: Vec<Option<i64>> = session.query(made).await?;
-        let made = made.first().copied().flatten().unwrap_or_default();
-        Ok(format!("{} {made}", session.backend.server))
+        let created_at: Vec<Option<i64>> = session.query(created_sql).await?;
+        let created_at = created_at.first().copied().flatten().unwrap_or_default();
+        Ok(format!("{} {created_at}", session.backend.server))
     }
 }
 
@@ -600,11 +610,11 @@ async fn is_marked(session: &mut Session, name: &str) -> Result<bool, MysqlError
 
 /// Whether the server reports that it has rolled the transaction back.
 fn is_rolled_back(error: &MysqlError) -> bool {
-    code::ROLLED_BACK.iter().any(|code| is(error, *code))
+    code::ROLLED_BACK.iter().any(|code| has_code(error, *code))
 }
 
 /// The names of all prepared transactions on the server, from any client.
-async fn listed(session: &mut Session) -> Result<Vec<String>, MysqlError> {
+async fn list_prepared(session: &mut Session) -> Result<Vec<String>, MysqlError> {
     let rows: Vec<(i64, i64, i64, Vec<u8>)> = session.query("XA RECOVER").await?;
     // The last column concatenates both parts of the XID. Other clients' XIDs may not be UTF-8.
     let names = rows.into_iter().map(|(.., name)| String::from_utf8(name));

@@ -128,13 +128,13 @@ impl Settings {
     const fn limits(&self) -> Limits {
         Limits {
             connections: self.connections,
-            work: self.patience(),
+            work: self.response_timeout(),
             sweep: self.sweep,
         }
     }
 
     /// How long a server may be unresponsive before its connection counts as lost.
-    const fn patience(&self) -> Duration {
+    const fn response_timeout(&self) -> Duration {
         self.statement_timeout.saturating_mul(2)
     }
 }
@@ -194,8 +194,11 @@ impl From<MysqlError> for Refusal {
 /// Formats the server's error code and message, or any other error.
 fn describe_error(error: &mysql_async::Error) -> String {
     match error {
-        mysql_async::Error::Server(said) => {
-            format!("{} ({}): {}", said.code, said.state, said.message)
+        mysql_async::Error::Server(server_error) => {
+            format!(
+                "{} ({}): {}",
+                server_error.code, server_error.state, server_error.message
+            )
         }
         other => match connection_string::tls_remedy(other) {
             Some(remedy) => format!("{other}: {remedy}"),
@@ -299,7 +302,7 @@ mod tests {
         let rejected = |change: fn(&mut Settings)| {
             let mut settings = settings.clone();
             change(&mut settings);
-            settings.validate().map_err(|why| why.to_string())
+            settings.validate().map_err(|error| error.to_string())
         };
         let too_short =
             |name: &str| Err(format!("the setting {name} must be at least a millisecond"));

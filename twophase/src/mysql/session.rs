@@ -36,9 +36,9 @@ pub(crate) struct Session {
     /// Whether the server has the setting `innodb_snapshot_isolation`.
     pub(super) has_snapshot_isolation: bool,
     isolation: Isolation,
-    patience: Duration,
+    timeout: Duration,
     /// When the server last responded.
-    heard: Instant,
+    last_response: Instant,
     /// The connection's count of written rows when the work began.
     pub(super) rows_before: u64,
     pub(super) state: State,
@@ -59,7 +59,7 @@ pub(super) enum State {
 impl Session {
     /// Connects to a server and checks that it can participate.
     pub(super) async fn connect(settings: &Settings) -> Result<Self, MysqlError> {
-        let (patience, opened) = (settings.patience(), Instant::now());
+        let (timeout, opened) = (settings.response_timeout(), Instant::now());
         let tls = settings.database.ssl_opts().cloned();
         if tls.is_some() {
             install_crypto_provider();
@@ -72,7 +72,7 @@ impl Session {
             .prefer_socket(false)
             .init(Vec::<String>::new())
             .setup(setup(settings));
-        let connecting = tokio::time::timeout(patience, Conn::new(opts));
+        let connecting = tokio::time::timeout(timeout, Conn::new(opts));
         let connection = connecting.await.map_err(|_| MysqlError::Silent)??;
         let mut session = Self {
             backend: Backend {
@@ -84,8 +84,8 @@ impl Session {
             has_snapshot_isolation: false,
             isolation: settings.isolation,
             connection: Some(connection),
-            patience,
-            heard: Instant::now(),
+            timeout,
+            last_response: Instant::now(),
             rows_before: 0,
             state: State::Clean,
         };
@@ -138,10 +138,10 @@ impl Session {
     /// [`MysqlError::Silent`] on a timeout, and [`MysqlError::ReadOnly`] if the server is no longer
     /// the primary.
     pub(super) async fn is_alive(&mut self, lost: Instant) -> Result<bool, MysqlError> {
-        if self.is_closed() || self.heard.elapsed() < IDLE {
+        if self.is_closed() || self.last_response.elapsed() < IDLE {
             return Ok(!self.is_closed());
         }
-        if self.heard < lost {
+        if self.last_response < lost {
             return Ok(false);
         }
         match self.query::<String>("SELECT @@global.read_only").await {
@@ -158,16 +158,16 @@ impl Session {
         T: FromRow + Send + 'static,
     {
         // After a timeout the connection counts as closed.
-        let patience = self.patience;
-        let answer = tokio::time::timeout(patience, self.connection()?.query(sql));
-        let answer = answer.await.map_err(|_| MysqlError::Silent)??;
-        self.heard = Instant::now();
-        convert(answer)
+        let timeout = self.timeout;
+        let response = tokio::time::timeout(timeout, self.connection()?.query(sql));
+        let response = response.await.map_err(|_| MysqlError::Silent)??;
+        self.last_response = Instant::now();
+        convert(response)
     }
 
     /// Executes a statement whose only parameter is `name`, and returns its rows.
     pub(super) async fn execute(&mut self, sql: &str, name: &str) -> Result<Vec<Row>, MysqlError> {
-        let (timeout, connection) = (self.patience, self.connection()?);
+        let (timeout, connection) = (self.timeout, self.connection()?);
         let executing = async {
             let statement = connection.prep(sql).await?;
             let rows = connection.exec(&statement, (name,)).await;
@@ -179,16 +179,16 @@ impl Session {
         };
         let rows = tokio::time::timeout(timeout, executing);
         let rows = rows.await.map_err(|_| MysqlError::Silent)??;
-        self.heard = Instant::now();
+        self.last_response = Instant::now();
         Ok(rows)
     }
 
     /// Executes a statement that returns no rows.
     pub(super) async fn run(&mut self, sql: &str) -> Result<(), MysqlError> {
-        let patience = self.patience;
-        let answer = tokio::time::timeout(patience, self.connection()?.query_drop(sql));
-        answer.await.map_err(|_| MysqlError::Silent)??;
-        self.heard = Instant::now();
+        let timeout = self.timeout;
+        let response = tokio::time::timeout(timeout, self.connection()?.query_drop(sql));
+        response.await.map_err(|_| MysqlError::Silent)??;
+        self.last_response = Instant::now();
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl Session {
     /// Resets the connection to its initial state, and returns whether that succeeded. The work may
     /// have changed settings, taken named locks, prepared statements or created temporary tables.
     pub(super) async fn reset(&mut self) -> bool {
-        let patience = self.patience;
+        let timeout = self.timeout;
         let Ok(connection) = self.connection() else {
             return false;
         };
@@ -231,9 +231,9 @@ impl Session {
         if connection.opts().after_connect().is_some() {
             return false;
         }
-        let reset = tokio::time::timeout(patience, connection.reset());
+        let reset = tokio::time::timeout(timeout, connection.reset());
         let is_reset = matches!(reset.await, Ok(Ok(true)));
-        self.heard = Instant::now();
+        self.last_response = Instant::now();
         self.state = State::Clean;
         is_reset && self.disable_snapshot_isolation().await.is_ok()
     }
@@ -278,7 +278,7 @@ fn limits(settings: &Settings) -> String {
     // A connection that has prepared a transaction keeps all others from finishing it until the
     // server sees it close. If the client's machine fails, only this timeout closes it promptly. No
     // work is idle for longer.
-    let idle = idle(settings.patience());
+    let idle = idle(settings.response_timeout());
     let isolation = match settings.isolation {
         Isolation::Serializable => "SERIALIZABLE",
         Isolation::RepeatableRead => "REPEATABLE-READ",

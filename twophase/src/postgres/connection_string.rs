@@ -68,10 +68,10 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
         true => take_from_url(connection_string, take)?,
         false => take_from_pairs(connection_string, take)?,
     };
-    let parsed: Config = rest.parse().map_err(|why| {
-        let why = describe_error(&why);
+    let parsed: Config = rest.parse().map_err(|error| {
+        let reason = describe_error(&error);
         invalid(format!(
-            "{why}: use only the parameters and values in docs/reference/postgresql.md"
+            "{reason}: use only the parameters and values in docs/reference/postgresql.md"
         ))
     })?;
     let mut config = libpq::apply(&parsed, &parameters)?;
@@ -121,7 +121,7 @@ fn take_from_pairs(
 ) -> Result<String, ConnectionStringError> {
     // The message quotes nothing, because the malformed part may be a password.
     let malformed = || invalid("expected a postgresql:// URL, or pairs such as host=db user='a b'");
-    let (mut kept, mut rest) = (String::new(), text.trim_start());
+    let (mut retained, mut rest) = (String::new(), text.trim_start());
     while !rest.is_empty() {
         let (key, after_key) = rest.split_once('=').ok_or_else(malformed)?;
         let key = key.trim_end();
@@ -130,12 +130,12 @@ fn take_from_pairs(
         }
         let (value, after_value) = read_value(after_key.trim_start()).ok_or_else(malformed)?;
         if !take(key, value) {
-            kept.push_str(&rest[..rest.len() - after_value.len()]);
-            kept.push(' ');
+            retained.push_str(&rest[..rest.len() - after_value.len()]);
+            retained.push(' ');
         }
         rest = after_value.trim_start();
     }
-    Ok(kept)
+    Ok(retained)
 }
 
 /// Returns the value at the start of `text` and the remaining text, or `None` for an open quote.
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn other_parameters_reach_the_client_library_unchanged() {
-        for (given, expected) in [
+        for (input, expected) in [
             (
                 r"host=a password='x sslmode=disable \' y' sslmode = 'require' user=b\ c",
                 r"host=a password='x sslmode=disable \' y' user='b c' sslmode=require",
@@ -175,14 +175,14 @@ mod tests {
             ("hostaddr=127.0.0.1", "hostaddr=127.0.0.1 host=127.0.0.1"),
             ("sslmode=disable sslrootcert=/missing", "sslmode=disable"),
         ] {
-            let (config, _) = parse(given).expect(given);
-            assert_eq!(config, expected.parse().expect(expected), "{given}");
+            let (config, _) = parse(input).expect(input);
+            assert_eq!(config, expected.parse().expect(expected), "{input}");
         }
     }
 
     #[test]
     fn parameters_mean_what_they_mean_to_libpq() {
-        for (given, expected) in [
+        for (input, expected) in [
             ("postgres://a/d?port=6", "host=a port=6 dbname=d"),
             ("postgres://a:1,b:2?port=6", "host=a,b port=6"),
             ("postgres://a:1?host=/run/b", "host=/run/b port=1"),
@@ -202,14 +202,14 @@ mod tests {
                 "application_name=a",
             ),
         ] {
-            let (config, _) = parse(given).expect(given);
-            assert_eq!(config, expected.parse().expect(expected), "{given}");
+            let (config, _) = parse(input).expect(input);
+            assert_eq!(config, expected.parse().expect(expected), "{input}");
         }
     }
 
     #[test]
     fn an_error_names_the_remedy_and_not_the_password() {
-        for (given, expected) in [
+        for (input, expected) in [
             ("sslmode=verify_full", "verify-ca or verify-full"),
             ("sslmode=verify-ca", "needs sslrootcert"),
             (
@@ -233,8 +233,8 @@ mod tests {
             ("password='secret", "pairs such as"),
             ("pg://u:secret@a/d?sslmode=require", "postgresql:// URL"),
         ] {
-            let error = parse(given).expect_err(given).to_string();
-            assert!(error.contains(expected), "{given}: {error}");
+            let error = parse(input).expect_err(input).to_string();
+            assert!(error.contains(expected), "{input}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
     }

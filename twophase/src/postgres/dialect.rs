@@ -2,7 +2,9 @@
 
 use super::{
     PostgresError, Settings, describe_error,
-    marker::{Markers, NAME, NUMBER, QUICKLY, READ_COMMITTED, by_number, is_forgotten, number_of},
+    marker::{
+        COMMIT_LOCALLY, Markers, NAME, NUMBER, READ_COMMITTED, by_number, is_forgotten, number_of,
+    },
     orphan::Orphans,
     primary::{Instance, Primary, REPLACED_FOR},
     session::{
@@ -10,7 +12,7 @@ use super::{
         literal, milliseconds, required, text,
     },
 };
-use crate::database::{Dialect, Finish, HAS_ROW, Names, Preparation, idle_max};
+use crate::database::{Dialect, FinishResponse, HAS_ROW, Names, Preparation, idle_max};
 use bytes::Bytes;
 use consensus_core::{NodeId, contract::atomic_commit::Outcome};
 use std::{
@@ -79,7 +81,7 @@ impl PostgreSql {
     ) -> Result<(Self, Names), PostgresError> {
         settings.validate()?;
         let session = connect.connect(Instance::default()).await?;
-        let looked = session
+        let result = session
             .query(
                 "SELECT current_setting('server_version_num'), current_setting('server_version'), \
                  current_setting('max_prepared_transactions'), \
@@ -87,7 +89,7 @@ impl PostgreSql {
                  current_setting('fsync')",
             )
             .await?;
-        let column = |index| looked.first().and_then(|row| row.get(index));
+        let column = |index| result.first().and_then(|row| row.get(index));
         let version = column(0).and_then(|number| number.parse::<u32>().ok());
         if version.is_none_or(|version| version < VERSION) {
             let version = column(1).unwrap_or("unknown").into();
@@ -102,7 +104,7 @@ impl PostgreSql {
         let names = match node {
             Some(node) => Names::new(settings.cluster, format!("node{}", node.0)),
             None => {
-                let database: String = required(looked.first(), 3, "pg_database.oid")?;
+                let database: String = required(result.first(), 3, "pg_database.oid")?;
                 Names::only(settings.cluster, &database)
             }
         };
@@ -143,7 +145,7 @@ impl PostgreSql {
 
     /// Like [`is_primary`](Self::is_primary), and also records that the server has just responded.
     fn primary_answers(&self, session: &Session) -> Result<(), PostgresError> {
-        match self.primary().answers(&session.instance) {
+        match self.primary().on_response(&session.instance) {
             true => Ok(()),
             false => Err(PostgresError::Replaced(REPLACED_FOR)),
         }
@@ -226,7 +228,7 @@ impl Dialect for PostgreSql {
                 // Transactions prepared under this participant's current names can still be
                 // finished.
                 Err(PostgresError::PreparedByStart(count)) => session.orphans = count,
-                looked => looked?,
+                result => result?,
             }
         }
         self.reach_rows(&mut session).await?;
@@ -338,25 +340,25 @@ impl Dialect for PostgreSql {
         // Reset the role, because only the role that prepares may commit. Run deferred triggers
         // now, because a warning from them during the prepare would be mistaken for a warning that
         // the standby lacks the transaction.
-        let look = format!(
+        let check_sql = format!(
             "RESET SESSION AUTHORIZATION; RESET ROLE; RESET synchronous_commit; {}; \
              SET CONSTRAINTS ALL IMMEDIATE; SELECT current_setting('{MARK}', true), {HAS_CHANGED}, \
              current_setting('fsync')::boolean, {DURABLE}",
             limits(&self.settings)
         );
-        let rows = session.query(&look).await?;
-        let is = |index| rows.first().and_then(|row| row.get(index)) == Some("t");
+        let rows = session.query(&check_sql).await?;
+        let is_true = |index| rows.first().and_then(|row| row.get(index)) == Some("t");
         if rows.first().and_then(|row| row.get(0)) != Some(name) {
             session.query("ROLLBACK").await?;
-            let why = "the work has ended its transaction".into();
-            return Ok(Preparation::Refused(why));
+            let reason = "the work has ended its transaction".into();
+            return Ok(Preparation::Refused(reason));
         }
         if required::<char>(rows.first(), 1, "pg_current_xact_id_if_assigned()")? == 'f' {
             session.query("COMMIT").await?;
             return Ok(Preparation::ReadOnly);
         }
         // A reload of the server's configuration can turn `fsync` off at any time.
-        if !is(2) {
+        if !is_true(2) {
             session.query("ROLLBACK").await?;
             return Ok(Preparation::Refused(PostgresError::FsyncOff.to_string()));
         }
@@ -366,16 +368,16 @@ impl Dialect for PostgreSql {
                 session.execute(&insert, &[text(&name)]).await
             }
             Ok(None) => session.execute(NUMBER, &[]).await,
-            Err(why) => {
+            Err(error) => {
                 session.query("ROLLBACK").await?;
-                return Ok(Preparation::Refused(why.to_string()));
+                return Ok(Preparation::Refused(error.to_string()));
             }
         };
         let proof = match proof {
             Ok(proof) => proof,
-            Err(why) => {
-                let Some(refused) = without_row(&why) else {
-                    return Err(why);
+            Err(error) => {
+                let Some(refused) = without_row(&error) else {
+                    return Err(error);
                 };
                 session.query("ROLLBACK").await?;
                 return Ok(Preparation::Refused(refused));
@@ -393,7 +395,7 @@ impl Dialect for PostgreSql {
         // Fail if the primary has changed, because the outcome would be sent to the new one.
         self.primary_answers(session)?;
         Ok(match warning {
-            Some(why) => Preparation::Unconfirmed(why),
+            Some(reason) => Preparation::Unconfirmed(reason),
             None => Preparation::Prepared { redo },
         })
     }
@@ -403,8 +405,8 @@ impl Dialect for PostgreSql {
         let PostgresError::Database(error) = error else {
             return false;
         };
-        let said = error.as_db_error().and_then(DbError::parsed_severity);
-        said == Some(Severity::Error)
+        let severity = error.as_db_error().and_then(DbError::parsed_severity);
+        severity == Some(Severity::Error)
     }
 
     async fn is_gone(
@@ -434,12 +436,12 @@ impl Dialect for PostgreSql {
         let sql = "SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float8 \
                    FROM pg_prepared_xacts WHERE database = current_database()";
         let rows = session.query(sql).await?;
-        let listed = rows.iter().map(|row| {
+        let prepared = rows.iter().map(|row| {
             let seconds = required(Some(row), 1, "pg_prepared_xacts.prepared")?;
             let age = Duration::try_from_secs_f64(seconds).unwrap_or_default();
             Ok((required(Some(row), 0, "pg_prepared_xacts.gid")?, age))
         });
-        listed.collect()
+        prepared.collect()
     }
 
     async fn proof(&self, session: &mut Session, name: &str) -> Result<Bytes, PostgresError> {
@@ -451,7 +453,7 @@ impl Dialect for PostgreSql {
         session: &mut Session,
         name: &str,
         outcome: Outcome,
-    ) -> Result<Finish, PostgresError> {
+    ) -> Result<FinishResponse, PostgresError> {
         let verb = match outcome {
             Outcome::Commit => "COMMIT",
             Outcome::Abort => "ROLLBACK",
@@ -465,19 +467,19 @@ impl Dialect for PostgreSql {
                 let warning = session.warning();
                 self.primary_answers(session)?;
                 Ok(match (warning, outcome) {
-                    (Some(why), Outcome::Commit) => Finish::Unconfirmed(why),
-                    _ => Finish::Confirmed,
+                    (Some(reason), Outcome::Commit) => FinishResponse::Unconfirmed(reason),
+                    _ => FinishResponse::Confirmed,
                 })
             }
-            Err(PostgresError::Database(why))
-                if why.code() == Some(&SqlState::UNDEFINED_OBJECT) =>
+            Err(PostgresError::Database(error))
+                if error.code() == Some(&SqlState::UNDEFINED_OBJECT) =>
             {
                 self.is_primary(session)?;
                 // The transaction may be prepared under an earlier name.
                 self.knows_names(session)?;
-                Ok(Finish::NotFound)
+                Ok(FinishResponse::NotFound)
             }
-            Err(why) => Err(why),
+            Err(error) => Err(error),
         }
     }
 
@@ -492,8 +494,8 @@ impl Dialect for PostgreSql {
         if !is_void {
             match by_number(session, redo).await {
                 Ok(None) => {}
-                Err(PostgresError::Database(why))
-                    if why.code() == Some(&SqlState::INVALID_PARAMETER_VALUE) =>
+                Err(PostgresError::Database(error))
+                    if error.code() == Some(&SqlState::INVALID_PARAMETER_VALUE) =>
                 {
                     self.void().insert(redo.clone());
                 }
@@ -552,7 +554,7 @@ impl Dialect for PostgreSql {
             let insert = format!("INSERT INTO {table} SELECT unnest($1) ON CONFLICT DO NOTHING");
             session
                 .transact(
-                    &[READ_COMMITTED, QUICKLY],
+                    &[READ_COMMITTED, COMMIT_LOCALLY],
                     &insert,
                     &[(&names, Type::TEXT_ARRAY)],
                 )
@@ -566,7 +568,7 @@ impl Dialect for PostgreSql {
             let delete = format!("DELETE FROM {table} WHERE name IN (SELECT unnest($1))");
             session
                 .transact(
-                    &[READ_COMMITTED, QUICKLY],
+                    &[READ_COMMITTED, COMMIT_LOCALLY],
                     &delete,
                     &[(&names, Type::TEXT_ARRAY)],
                 )
@@ -583,7 +585,7 @@ impl Dialect for PostgreSql {
     }
 
     async fn history(&self, session: &mut Session) -> Result<String, PostgresError> {
-        self.look_for_rows(session).await?;
+        self.refresh_markers(session).await?;
         // Restoring an older copy of the server's files requires a restart, which changes the start
         // time. Restoring a dump recreates the table, which changes its OID. Without marker rows,
         // including these would put every commit in question, so only a failover changes the

@@ -19,7 +19,7 @@ const PRIMARY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for a primary while only ineligible servers respond. Work waits for a
 /// connection for `statement_timeout`, so this leaves it time to receive the error, or to reach a
 /// server that was promoted in the meantime.
-fn patience(settings: &Settings) -> Duration {
+fn primary_timeout(settings: &Settings) -> Duration {
     (settings.statement_timeout / 2).min(PRIMARY_WAIT_MAX)
 }
 
@@ -36,30 +36,30 @@ where
 {
     let (database, limit) = (&settings.database, settings.limits().work);
     let mut hosts = each_host(database);
-    let mut turn = limit;
+    let mut host_timeout = limit;
     if hosts.len() < 2 {
         hosts = [database.clone()].into();
     } else {
         // Waiting work must get a connection in time even if all other hosts are down.
         let count = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
-        turn = patience(settings) / count.saturating_mul(2);
+        host_timeout = primary_timeout(settings) / count.saturating_mul(2);
         for host in &mut hosts {
             // A host may have two addresses.
             let limit = database.get_connect_timeout().copied();
-            host.connect_timeout(limit.map_or(turn, |limit| limit.min(turn)));
+            host.connect_timeout(limit.map_or(host_timeout, |limit| limit.min(host_timeout)));
         }
     }
-    let connecting = timeout(limit, best_of(hosts, turn, settings, tls, primary));
+    let connecting = timeout(limit, best_of(hosts, host_timeout, settings, tls, primary));
     connecting.await.map_err(|_| PostgresError::Silent)?
 }
 
 /// Tries the hosts in a staggered order: each starts once the previous one has responded or used up
-/// its `turn`. A failed machine does not even refuse the connection, and a suspended server accepts
-/// it but never responds. A response from an ineligible server does not end the search, because the
-/// primary may only be slow.
+/// its `host_timeout`. A failed machine does not even refuse the connection, and a suspended server
+/// accepts it but never responds. A response from an ineligible server does not end the search,
+/// because the primary may only be slow.
 async fn best_of<T>(
     hosts: Vec<Config>,
-    turn: Duration,
+    host_timeout: Duration,
     settings: &Settings,
     tls: T,
     primary: &Instance,
@@ -70,23 +70,25 @@ where
 {
     let (mut connecting, mut failure) = (JoinSet::new(), PostgresError::Silent);
     let (mut best, last) = (None::<Session>, hosts.len() - 1);
-    let (patience, all_began) = (patience(settings), Instant::now());
+    let (total_timeout, all_began) = (primary_timeout(settings), Instant::now());
     let can_take_part = |best: &Session| best.can_take_part(primary);
-    for (at, host) in hosts.into_iter().enumerate() {
-        let (settings, tls, began) = (settings.clone(), tls.clone(), Instant::now());
-        connecting.spawn(async move { (at, open(host, &settings, tls).await) });
+    for (position, host) in hosts.into_iter().enumerate() {
+        let (settings, tls, started_at) = (settings.clone(), tls.clone(), Instant::now());
+        connecting.spawn(async move { (position, open(host, &settings, tls).await) });
         loop {
             let wait = match best.as_ref().map(can_take_part) {
                 // The caller applies the timeout.
-                None if at == last => Duration::MAX,
-                Some(false) if at == last => patience.saturating_sub(all_began.elapsed()),
-                _ => turn.saturating_sub(began.elapsed()),
+                None if position == last => Duration::MAX,
+                Some(false) if position == last => {
+                    total_timeout.saturating_sub(all_began.elapsed())
+                }
+                _ => host_timeout.saturating_sub(started_at.elapsed()),
             };
-            let Ok(Some(ended)) = timeout(wait, connecting.join_next()).await else {
+            let Ok(Some(joined)) = timeout(wait, connecting.join_next()).await else {
                 break;
             };
             // The client library does not panic, and its task is not aborted.
-            let Ok((answered, opened)) = ended else {
+            let Ok((host_index, opened)) = joined else {
                 continue;
             };
             match opened {
@@ -99,9 +101,11 @@ where
                         best = Some(session);
                     }
                 }
-                Err(why) => failure = why,
+                Err(error) => failure = error,
             }
-            if answered == at && (at < last || best.as_ref().is_some_and(can_take_part)) {
+            if host_index == position
+                && (position < last || best.as_ref().is_some_and(can_take_part))
+            {
                 break;
             }
         }
@@ -136,19 +140,19 @@ fn each_host(database: &Config) -> Vec<Config> {
     let count = names.len().max(addresses.len());
     let is_valid = [names.len(), addresses.len()]
         .iter()
-        .all(|given| [0, count].contains(given))
+        .all(|length| [0, count].contains(length))
         && (ports.len() < 2 || ports.len() == count);
-    let hosts = (0..count).filter(|_| is_valid).map(|at| {
+    let hosts = (0..count).filter(|_| is_valid).map(|position| {
         let mut host = without_host(database);
-        match names.get(at) {
+        match names.get(position) {
             Some(Host::Tcp(name)) => drop(host.host(name)),
             Some(Host::Unix(path)) => drop(host.host_path(path)),
             None => {}
         }
-        if let Some(address) = addresses.get(at) {
+        if let Some(address) = addresses.get(position) {
             host.hostaddr(*address);
         }
-        if let Some(port) = ports.get(at).or(ports.first()) {
+        if let Some(port) = ports.get(position).or(ports.first()) {
             host.port(*port);
         }
         host
@@ -211,8 +215,8 @@ mod tests {
                    sslnegotiation=direct connect_timeout=3 tcp_user_timeout=4 keepalives=0 keepalives_idle=5 \
                    keepalives_interval=6 keepalives_retries=7 target_session_attrs=read-write \
                    channel_binding=require load_balance_hosts=random";
-        let each = |hosts: &str| each_host(&parsed(&format!("{hosts} {all}")));
-        for (hosts, one, two) in [
+        let split_hosts = |hosts: &str| each_host(&parsed(&format!("{hosts} {all}")));
+        for (hosts, first, second) in [
             ("host=a,/b port=1,2", "host=a port=1", "host=/b port=2"),
             ("host=a,b port=1", "host=a port=1", "host=b port=1"),
             (
@@ -221,10 +225,10 @@ mod tests {
                 "host=b hostaddr=10.0.0.2",
             ),
         ] {
-            let expected = [one, two].map(|host| parsed(&format!("{host} {all}")));
-            assert_eq!(each(hosts), expected);
+            let expected = [first, second].map(|host| parsed(&format!("{host} {all}")));
+            assert_eq!(split_hosts(hosts), expected);
         }
-        assert_eq!(each("host=a,b,c port=1,2"), []);
-        assert_eq!(each("host=a,b hostaddr=10.0.0.1"), []);
+        assert_eq!(split_hosts("host=a,b,c port=1,2"), []);
+        assert_eq!(split_hosts("host=a,b hostaddr=10.0.0.1"), []);
     }
 }

@@ -38,24 +38,24 @@ pub(super) const NAME: &str = "atomic_commit_outcome";
 pub(super) const READ_COMMITTED: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
 /// For writes on which no response depends. They need not wait for a standby, which may be down.
-pub(super) const QUICKLY: &str = "SET LOCAL synchronous_commit = local";
+pub(super) const COMMIT_LOCALLY: &str = "SET LOCAL synchronous_commit = local";
 
 impl Markers {
     /// Finds the table, creating it if it is missing and the role is allowed to.
     pub(super) async fn open(session: &Session) -> Result<Self, PostgresError> {
-        if let Some(found) = Self::find(session).await? {
-            return Ok(found);
+        if let Some(markers) = Self::find(session).await? {
+            return Ok(markers);
         }
         let make = format!(
-            "{QUICKLY}; CREATE TABLE {NAME} (name text PRIMARY KEY, \
+            "{COMMIT_LOCALLY}; CREATE TABLE {NAME} (name text PRIMARY KEY, \
              decided timestamptz NOT NULL DEFAULT clock_timestamp()); \
              COMMENT ON TABLE {NAME} IS 'proofs of atomic commits; kept and cleaned by their participants'"
         );
         match session.query(&make).await {
             Ok(_) => {}
             // Permission was denied, or another connection created the table first.
-            Err(PostgresError::Database(why)) if why.as_db_error().is_some() => {}
-            Err(why) => return Err(why),
+            Err(PostgresError::Database(error)) if error.as_db_error().is_some() => {}
+            Err(error) => return Err(error),
         }
         Ok(Self::find(session).await?.unwrap_or(Self::None))
     }
@@ -144,11 +144,11 @@ impl PostgreSql {
 
     /// Checks whether a new connection can use this participant's marker table.
     pub(super) async fn reach_rows(&self, session: &mut Session) -> Result<(), PostgresError> {
-        let known = self.table().clone();
-        if known == session.markers.number() {
+        let known_table = self.table().clone();
+        if known_table == session.markers.number() {
             return Ok(());
         }
-        match table(session, &known).await? {
+        match table(session, &known_table).await? {
             // Prepared transactions can still be finished without the table.
             Some(table) => session.markers = Markers::Unusable(table),
             None => self.know_table(session.markers.number()),
@@ -159,10 +159,10 @@ impl PostgreSql {
     /// Looks for a marker table again, because an administrator may have created it or granted
     /// access since this connection was opened. If one is found, other connections without it are
     /// closed before their next use.
-    pub(super) async fn look_for_rows(&self, session: &mut Session) -> Result<(), PostgresError> {
+    pub(super) async fn refresh_markers(&self, session: &mut Session) -> Result<(), PostgresError> {
         let has_none = matches!(self.rows(session), Ok(None));
-        if has_none && let Some(found) = Markers::find(session).await? {
-            session.markers = found;
+        if has_none && let Some(markers) = Markers::find(session).await? {
+            session.markers = markers;
             self.reach_rows(session).await?;
         }
         Ok(())

@@ -173,19 +173,19 @@ impl From<PostgresError> for Refusal {
 
 /// Formats the server's error code, message and hint, or any other error with its chain of causes.
 fn describe_error(error: &tokio_postgres::Error) -> String {
-    if let Some(said) = error.as_db_error() {
-        let hint = said.hint().map(|hint| format!(" ({hint})"));
-        let (code, message) = (said.code().code(), said.message());
+    if let Some(server_error) = error.as_db_error() {
+        let hint = server_error.hint().map(|hint| format!(" ({hint})"));
+        let (code, message) = (server_error.code().code(), server_error.message());
         return format!("{code}: {message}{}", hint.unwrap_or_default());
     }
     let mut words = error.to_string();
     let mut cause = error.source();
-    while let Some(why) = cause {
-        let why_words = why.to_string();
+    while let Some(source) = cause {
+        let why_words = source.to_string();
         if !words.contains(&why_words) {
             words = format!("{words}: {why_words}");
         }
-        cause = why.source();
+        cause = source.source();
     }
     words
 }

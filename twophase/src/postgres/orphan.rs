@@ -17,40 +17,42 @@ use std::{
 #[derive(Debug)]
 pub(super) struct Orphans {
     /// The prefix of their names, up to the database's OID.
-    only: String,
+    prefix: String,
     /// The orphans from the first check that are still prepared, or `None` before that check.
     /// Transactions prepared later are not orphans: another node's participant may run with `start`
     /// in the same database.
-    left: Mutex<Option<BTreeSet<String>>>,
+    remaining: Mutex<Option<BTreeSet<String>>>,
 }
 
 impl Orphans {
-    pub(super) const fn new(only: String) -> Self {
+    pub(super) const fn new(node_prefix: String) -> Self {
         Self {
-            only,
-            left: Mutex::new(None),
+            prefix: node_prefix,
+            remaining: Mutex::new(None),
         }
     }
 
-    fn left(&self) -> MutexGuard<'_, Option<BTreeSet<String>>> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
+    fn remaining(&self) -> MutexGuard<'_, Option<BTreeSet<String>>> {
+        self.remaining
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fails while the server has any orphans. The server must not be in recovery.
     pub(super) async fn refuse(&self, session: &Session) -> Result<(), PostgresError> {
-        if self.left().as_ref().is_some_and(BTreeSet::is_empty) {
+        if self.remaining().as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(());
         }
-        let pattern = format!("^{}[0-9]+:", self.only);
+        let pattern = format!("^{}[0-9]+:", self.prefix);
         let sql =
             "SELECT gid FROM pg_prepared_xacts WHERE gid ~ $1 AND database = current_database()";
-        let mut found = BTreeSet::from_iter(session.execute(sql, &[text(&pattern)]).await?);
-        let mut left = self.left();
-        if let Some(left) = &*left {
-            found.retain(|name| left.contains(name));
+        let mut current = BTreeSet::from_iter(session.execute(sql, &[text(&pattern)]).await?);
+        let mut orphans = self.remaining();
+        if let Some(orphans) = &*orphans {
+            current.retain(|name| orphans.contains(name));
         }
-        let count = found.len() as u64;
-        *left = Some(found);
+        let count = current.len() as u64;
+        *orphans = Some(current);
         match count {
             0 => Ok(()),
             count => Err(PostgresError::PreparedByStart(count)),
@@ -64,7 +66,7 @@ impl Orphans {
         if session.is_in_recovery {
             return Ok(());
         }
-        let pattern = format!("^{}[0-9]+:$", self.only);
+        let pattern = format!("^{}[0-9]+:$", self.prefix);
         let runs = "SELECT pid::text FROM pg_stat_activity \
                     WHERE application_name ~ $1 AND datname = current_database()";
         let until = Instant::now() + TAKEN_WITHIN;
@@ -77,7 +79,7 @@ impl Orphans {
                 {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
-                looked => return looked,
+                result => return result,
             }
         }
     }

@@ -23,10 +23,14 @@ pub(crate) struct Instance {
 impl Instance {
     /// Whether this server supersedes `other`: same system identifier, and a later timeline.
     pub(super) fn replaces(&self, other: &Self) -> bool {
-        let [ours, theirs] = [self, other].map(|instance| instance.server.split_once(' '));
+        let [own_timeline, other_timeline] =
+            [self, other].map(|instance| instance.server.split_once(' '));
         // Timelines are eight hexadecimal digits, so string order is numeric order.
-        ours.zip(theirs)
-            .is_some_and(|(ours, theirs)| ours.0 == theirs.0 && ours.1 > theirs.1)
+        own_timeline
+            .zip(other_timeline)
+            .is_some_and(|(own_timeline, other_timeline)| {
+                own_timeline.0 == other_timeline.0 && own_timeline.1 > other_timeline.1
+            })
     }
 }
 
@@ -49,7 +53,7 @@ impl Primary {
 
     /// Records a response on an existing connection. Returns whether its server is still the
     /// primary.
-    pub(super) fn answers(&mut self, server: &Instance) -> bool {
+    pub(super) fn on_response(&mut self, server: &Instance) -> bool {
         let is_primary = *server == self.instance;
         if is_primary {
             self.silent_since = None;
@@ -60,14 +64,14 @@ impl Primary {
     /// Records the server of a new connection, and returns whether it may be used. A superseded
     /// server is rejected until it has been the only one to respond for [`REPLACED_FOR`]. It may
     /// then be the only server left, restored from an older copy of its files.
-    pub(super) fn follow(&mut self, found: &Instance, now: Instant) -> bool {
-        if self.instance.replaces(found) {
+    pub(super) fn follow(&mut self, instance: &Instance, now: Instant) -> bool {
+        if self.instance.replaces(instance) {
             let since = *self.silent_since.get_or_insert(now);
             if now.saturating_duration_since(since) < REPLACED_FOR {
                 return false;
             }
         }
-        *self = Self::new(found.clone());
+        *self = Self::new(instance.clone());
         true
     }
 
@@ -100,21 +104,21 @@ mod tests {
 
     #[test]
     fn an_old_primary_is_used_only_when_the_new_one_is_gone() {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let [old, new] = ["7 00000009", "7 0000000A"].map(|server| instance(server, "1"));
         let mut primary = Primary::new(old.clone());
-        assert!(primary.follow(&new, begun));
+        assert!(primary.follow(&new, started_at));
         // The time without any connection attempt does not count.
-        let mut now = begun + REPLACED_FOR * 2;
+        let mut now = started_at + REPLACED_FOR * 2;
         assert!(!primary.follow(&old, now));
         assert_eq!(primary.instance, new);
         // The server was restarted with the same files.
-        let again = instance("7 0000000A", "2");
-        assert!(primary.follow(&again, now));
+        let restarted = instance("7 0000000A", "2");
+        assert!(primary.follow(&restarted, now));
         now += REPLACED_FOR;
         assert!(!primary.follow(&old, now));
         // An earlier connection to it is still in use.
-        assert!(primary.answers(&again) && !primary.answers(&old));
+        assert!(primary.on_response(&restarted) && !primary.on_response(&old));
         now += REPLACED_FOR;
         assert!(!primary.follow(&old, now));
         assert!(!primary.follow(&old, now + REPLACED_FOR / 2));

@@ -26,7 +26,7 @@ pub(super) struct SelfSigned<'a> {
 
 impl<'a> SelfSigned<'a> {
     /// `None` unless the certificate is its own issuer, and is among `trusted`.
-    pub(super) fn among(
+    pub(super) fn find_trusted(
         trusted: &[CertificateDer<'_>],
         der: &'a CertificateDer<'a>,
     ) -> Option<Self> {

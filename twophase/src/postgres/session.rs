@@ -81,9 +81,9 @@ impl Session {
     /// Executes statements and returns their rows.
     pub(super) async fn query(&self, sql: &str) -> Result<Vec<SimpleQueryRow>, PostgresError> {
         self.warnings().clear();
-        let answer = tokio::time::timeout(self.timeout, self.client.simple_query(sql));
-        let answer = answer.await.map_err(|_| PostgresError::Silent)??;
-        let rows = answer.into_iter().filter_map(|message| match message {
+        let response = tokio::time::timeout(self.timeout, self.client.simple_query(sql));
+        let response = response.await.map_err(|_| PostgresError::Silent)??;
+        let rows = response.into_iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         });
@@ -112,13 +112,13 @@ impl Session {
         let begin = format!("BEGIN; {}", settings.join("; "));
         // The first poll sends all three in order, so neither an error nor a cancellation leaves
         // the transaction open. After an error, COMMIT rolls back.
-        let (begun, rows, committed) = tokio::join!(
+        let (begin_result, rows, committed) = tokio::join!(
             biased;
             self.query(&begin),
             self.execute(sql, parameters),
             self.query("COMMIT")
         );
-        let rows = begun.and(rows)?;
+        let rows = begin_result.and(rows)?;
         committed.map(|_| rows)
     }
 
@@ -175,7 +175,7 @@ impl Session {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let warnings = Arc::<Mutex<Vec<String>>>::default();
-        let heard = Arc::clone(&warnings);
+        let collected = Arc::clone(&warnings);
         // The task ends when the client is dropped or the server disconnects. In the latter case,
         // the client returns an error.
         tokio::spawn(async move {
@@ -184,8 +184,8 @@ impl Session {
                     && notice.parsed_severity() == Some(Severity::Warning)
                 {
                     let warning = format!("{}: {}", notice.code().code(), notice.message());
-                    let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-                    heard.push(warning);
+                    let mut collected = collected.lock().unwrap_or_else(PoisonError::into_inner);
+                    collected.push(warning);
                 }
             }
         });

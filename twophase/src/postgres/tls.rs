@@ -84,7 +84,7 @@ impl Tls {
                 Some(Roots::System(roots)) => Some(Arc::clone(roots)),
                 None => None,
             },
-            listed: match &self.roots {
+            root_certificates: match &self.roots {
                 Some(Roots::File(path)) => read_certificates(path)?,
                 _ => Vec::new(),
             },
@@ -93,7 +93,11 @@ impl Tls {
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
-            .map_err(|why| invalid(format!("the installed crypto provider is unusable: {why}")))?
+            .map_err(|error| {
+                invalid(format!(
+                    "the installed crypto provider is unusable: {error}"
+                ))
+            })?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.client {
@@ -115,10 +119,10 @@ fn client_key(
 ) -> Result<SingleCertAndKey, ConnectionStringError> {
     let (chain, key) = files.read()?;
     let key = provider.key_provider.load_private_key(key);
-    let key = key.map_err(|why| unusable(&files.key, why))?;
+    let key = key.map_err(|error| unusable(&files.key, error))?;
     let certified = public_key(&chain[0]).ok().and_then(|key| key.to_der().ok());
-    if let (Some(own), Some(certified)) = (key.public_key(), certified)
-        && own[..] != certified[..]
+    if let (Some(public_key), Some(certified)) = (key.public_key(), certified)
+        && public_key[..] != certified[..]
     {
         return Err(unusable(&files.key, "it is not the key of sslcert"));
     }
@@ -156,7 +160,7 @@ impl MakeTlsConnect<Socket> for Tls {
 struct Verifier {
     roots: Option<Arc<RootCertStore>>,
     /// The certificates in `sslrootcert`.
-    listed: Vec<CertificateDer<'static>>,
+    root_certificates: Vec<CertificateDer<'static>>,
     verifies_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -171,7 +175,10 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let name = self.verifies_name.then_some(name);
-        let verified = match (&self.roots, SelfSigned::among(&self.listed, end_entity)) {
+        let verified = match (
+            &self.roots,
+            SelfSigned::find_trusted(&self.root_certificates, end_entity),
+        ) {
             (None, _) => Ok(()),
             (Some(_), Some(certificate)) => certificate.verify(name, now),
             (Some(roots), None) => ParsedCertificate::try_from(end_entity).and_then(|parsed| {

@@ -14,8 +14,8 @@ use tempfile::TempDir;
 use tokio::{task::JoinSet, time::sleep};
 
 pub(crate) const COORDINATOR: NodeId = NodeId(1);
-pub(crate) const PAYS: NodeId = NodeId(2);
-pub(crate) const IS_PAID: NodeId = NodeId(3);
+pub(crate) const PAYER: NodeId = NodeId(2);
+pub(crate) const PAYEE: NodeId = NodeId(3);
 
 /// The database operations that the payment tests need.
 pub(crate) trait Database {
@@ -71,29 +71,29 @@ pub(crate) enum Victim {
 }
 
 /// A payment that was made.
-pub(crate) struct Paid {
+pub(crate) struct Receipt {
     /// The number of attempts.
     pub(crate) tries: u32,
     /// The transaction that paid, unless that response was lost.
-    pub(crate) by: Option<String>,
+    pub(crate) transaction: Option<String>,
 }
 
 pub(crate) struct Bank<P, Q> {
     pub(crate) nodes: Processes,
     /// The number of nodes.
     count: u16,
-    pub(crate) pays: P,
-    pub(crate) is_paid: Q,
+    pub(crate) payer: P,
+    pub(crate) payee: Q,
     _temp: TempDir,
 }
 
 impl<P: Database, Q: Database> Bank<P, Q> {
     pub(crate) fn open(payer: P, is_paid: Q) -> Self {
-        Self::of(3, payer, is_paid)
+        Self::with_nodes(3, payer, is_paid)
     }
 
     /// With five nodes, all of them coordinate together.
-    pub(crate) fn of(count: u16, payer: P, is_paid: Q) -> Self {
+    pub(crate) fn with_nodes(count: u16, payer: P, is_paid: Q) -> Self {
         let (features, example) = match cfg!(feature = "mysql") {
             true => (&["postgres", "mysql"][..], "bank_transfer"),
             false => (&["postgres"][..], "postgres_transfer"),
@@ -104,8 +104,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let bank = Self {
             nodes: Processes::new(example, dir, count),
             count,
-            pays: payer,
-            is_paid,
+            payer,
+            payee: is_paid,
             _temp: temp,
         };
         for node in bank.all_nodes() {
@@ -127,8 +127,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let mut command = self.nodes.command(&["run", &node.to_string()]);
         command.stderr(Stdio::null());
         match node {
-            PAYS => drop(command.arg(self.pays.address())),
-            IS_PAID => drop(command.arg(self.is_paid.address())),
+            PAYER => drop(command.arg(self.payer.address())),
+            PAYEE => drop(command.arg(self.payee.address())),
             _ => {}
         }
         command.envs(killed);
@@ -140,8 +140,8 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         self.nodes.kill(node);
         let process = match victim {
             Victim::Node(_) => 0,
-            Victim::Server(PAYS) => self.pays.running().process(),
-            Victim::Server(_) => self.is_paid.running().process(),
+            Victim::Server(PAYER) => self.payer.running().process(),
+            Victim::Server(_) => self.payee.running().process(),
         };
         self.run(node, Some(format!("{step}:{process}")));
     }
@@ -150,15 +150,15 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     pub(crate) fn kill(&mut self, victim: Victim) {
         match victim {
             Victim::Node(node) => self.nodes.kill(node),
-            Victim::Server(PAYS) => self.pays.kill(),
-            Victim::Server(_) => self.is_paid.kill(),
+            Victim::Server(PAYER) => self.payer.kill(),
+            Victim::Server(_) => self.payee.kill(),
         }
     }
 
     /// Starts all killed processes again. Returns how many there were.
     pub(crate) async fn revive(&mut self) -> usize {
-        let mut revived = usize::from(self.pays.revive().await);
-        revived += usize::from(self.is_paid.revive().await);
+        let mut revived = usize::from(self.payer.revive().await);
+        revived += usize::from(self.payee.revive().await);
         for node in self.all_nodes() {
             if self.nodes.has_ended(node) {
                 self.nodes.kill(node);
@@ -170,7 +170,11 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     }
 
     /// Retries until the outcome is known.
-    pub(crate) fn payer(&self, name: &str, amount: i64) -> impl FnOnce() -> Paid + Send + 'static {
+    pub(crate) fn payer(
+        &self,
+        name: &str,
+        amount: i64,
+    ) -> impl FnOnce() -> Receipt + Send + 'static {
         let mut command = self.nodes.command(&["pay", name, &amount.to_string()]);
         move || {
             let until = Instant::now() + TIMEOUT;
@@ -179,10 +183,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                 if output.status.success() {
                     let words = String::from_utf8(output.stdout).unwrap();
                     let transaction = words.trim().strip_prefix("paid by ").map(str::to_owned);
-                    return Paid {
-                        tries,
-                        by: transaction,
-                    };
+                    return Receipt { tries, transaction };
                 }
                 let stderr = String::from_utf8_lossy(&output.stderr);
                 assert!(Instant::now() < until, "{stderr}");
@@ -194,21 +195,21 @@ impl<P: Database, Q: Database> Bank<P, Q> {
 
     /// Waits until no transaction is prepared. Returns the payments recorded in each database, and
     /// checks them against its balance.
-    pub(crate) async fn made(&self) -> [BTreeMap<String, i64>; 2] {
+    pub(crate) async fn settled_payments(&self) -> [BTreeMap<String, i64>; 2] {
         until("no orphan holds its locks", async || {
-            let prepared = self.pays.prepared().await + self.is_paid.prepared().await;
+            let prepared = self.payer.prepared().await + self.payee.prepared().await;
             (prepared == 0).then_some(())
         })
         .await;
         [
-            payments(&self.pays, -1).await,
-            payments(&self.is_paid, 1).await,
+            payments(&self.payer, -1).await,
+            payments(&self.payee, 1).await,
         ]
     }
 
     /// Both databases have made these payments, each once.
     pub(crate) async fn audit(&self, payments: &BTreeMap<String, i64>) {
-        let [payer, is_paid] = self.made().await;
+        let [payer, is_paid] = self.settled_payments().await;
         assert_eq!(payer, *payments);
         assert_eq!(is_paid, *payments);
     }
@@ -227,7 +228,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         assert!(rejected.contains("not paid: another amount"), "{rejected}");
         let rejected = self.nodes.ask(&["pay", "yacht", "1000000"]).unwrap_err();
         assert!(rejected.contains("not paid: the account"), "{rejected}");
-        self.kill(Victim::Server(IS_PAID));
+        self.kill(Victim::Server(PAYEE));
         let unsure = self.nodes.ask(&["pay", "food", "10"]).unwrap_err();
         assert!(!unsure.contains("not paid"), "{unsure}");
         self.revive().await;
@@ -236,7 +237,10 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         // This is a different name, even if the database ignores trailing spaces when it compares
         // text.
         let payment = tokio::task::spawn_blocking(self.payer("rent ", 250));
-        assert!(payment.await.unwrap().by.is_some(), "taken for a repeat");
+        assert!(
+            payment.await.unwrap().transaction.is_some(),
+            "taken for a repeat"
+        );
         let payments = [("rent", 250), ("food", 10), ("rent ", 250)];
         let payments = payments.map(|(name, amount)| (name.to_owned(), amount));
         self.audit(&payments.into()).await;
@@ -248,12 +252,12 @@ impl<P: Database, Q: Database> Bank<P, Q> {
         let mut steps = Vec::new();
         for step in ["begun", "named", "decided"] {
             steps.push((COORDINATOR, step, Victim::Node(COORDINATOR)));
-            steps.push((COORDINATOR, step, Victim::Server(IS_PAID)));
+            steps.push((COORDINATOR, step, Victim::Server(PAYEE)));
         }
         for step in ["asked", "prepared", "told", "carried-out"] {
-            steps.push((IS_PAID, step, Victim::Node(IS_PAID)));
+            steps.push((PAYEE, step, Victim::Node(PAYEE)));
             let servers = servers.iter().map(|server| Victim::Server(*server));
-            steps.extend(servers.map(|server| (IS_PAID, step, server)));
+            steps.extend(servers.map(|server| (PAYEE, step, server)));
         }
         let mut payments = BTreeMap::new();
         for (node, step, victim) in steps {
@@ -297,7 +301,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                 async || {
                     if let Some(node) = self.all_nodes().find(|node| self.nodes.has_ended(*node)) {
                         assert_eq!(*lost.get_or_insert(node), node, "two are lost");
-                        if [PAYS, IS_PAID].contains(&node) {
+                        if [PAYER, PAYEE].contains(&node) {
                             self.nodes.kill(node);
                             self.run(node, None);
                         }
@@ -326,17 +330,17 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     pub(crate) async fn conserves_payments(mut self) {
         let victims = [
             Victim::Node(COORDINATOR),
-            Victim::Node(PAYS),
-            Victim::Node(IS_PAID),
-            Victim::Server(PAYS),
-            Victim::Server(IS_PAID),
+            Victim::Node(PAYER),
+            Victim::Node(PAYEE),
+            Victim::Server(PAYER),
+            Victim::Server(PAYEE),
         ];
         let (mut kills, mut tries, mut draw) = ([0; 5], 0, Draw::default());
         let mut payments = Payments::default();
         while let Some((_, receipt)) = payments.next(&self).await {
             tries += receipt.tries;
-            if payments.ended.is_multiple_of(10) {
-                let victim = payments.ended / 10 % 5;
+            if payments.finished.is_multiple_of(10) {
+                let victim = payments.finished / 10 % 5;
                 // At a random moment of the payments that are in flight.
                 sleep(draw.next_delay()).await;
                 kills[victim] += 1;
@@ -344,11 +348,11 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                 self.revive().await;
             }
         }
-        self.audit(&payments.begun).await;
+        self.audit(&payments.started).await;
         println!(
             "{} payments, asked for {tries} times; killed: coordinator {}, participants {} and {}, their \
              servers {} and {}; sums conserved, nothing left prepared",
-            payments.ended, kills[0], kills[1], kills[2], kills[3], kills[4]
+            payments.finished, kills[0], kills[1], kills[2], kills[3], kills[4]
         );
     }
 }
@@ -369,17 +373,17 @@ async fn payments(database: &impl Database, sign: i64) -> BTreeMap<String, i64> 
 /// The payments of four concurrent clients. The variable `PAYMENTS` sets their number (default 60).
 pub(crate) struct Payments {
     pub(crate) count: usize,
-    pub(crate) ended: usize,
-    pub(crate) begun: BTreeMap<String, i64>,
-    in_flight: JoinSet<(String, Paid)>,
+    pub(crate) finished: usize,
+    pub(crate) started: BTreeMap<String, i64>,
+    in_flight: JoinSet<(String, Receipt)>,
 }
 
 impl Default for Payments {
     fn default() -> Self {
         Self {
             count: std::env::var("PAYMENTS").map_or(60, |count| count.parse().unwrap()),
-            ended: 0,
-            begun: BTreeMap::new(),
+            finished: 0,
+            started: BTreeMap::new(),
             in_flight: JoinSet::new(),
         }
     }
@@ -390,18 +394,18 @@ impl Payments {
     pub(crate) async fn next<P: Database, Q: Database>(
         &mut self,
         bank: &Bank<P, Q>,
-    ) -> Option<(String, Paid)> {
-        while self.begun.len() < self.count && self.in_flight.len() < 4 {
+    ) -> Option<(String, Receipt)> {
+        while self.started.len() < self.count && self.in_flight.len() < 4 {
             let (name, amount) = (
-                format!("payment-{}", self.begun.len()),
-                1 + self.begun.len() as i64 % 7,
+                format!("payment-{}", self.started.len()),
+                1 + self.started.len() as i64 % 7,
             );
             let pay = bank.payer(&name, amount);
-            self.begun.insert(name.clone(), amount);
+            self.started.insert(name.clone(), amount);
             self.in_flight.spawn_blocking(move || (name, pay()));
         }
         let joined = self.in_flight.join_next().await?.unwrap();
-        self.ended += 1;
+        self.finished += 1;
         Some(joined)
     }
 }

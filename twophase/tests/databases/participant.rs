@@ -42,7 +42,7 @@ impl<R: Resource> Participant<R> {
     }
 
     /// The resource's next request, skipping checkpoint requests.
-    pub(crate) async fn hear(&mut self) -> Request {
+    pub(crate) async fn next_request(&mut self) -> Request {
         let mut request = loop {
             match self.next().await {
                 Request::Checkpoint { .. } => {}
@@ -72,7 +72,7 @@ impl<R: Resource> Participant<R> {
     }
 
     /// The state in the resource's checkpoint request, if any.
-    pub(crate) async fn news(&mut self) -> Bytes {
+    pub(crate) async fn checkpoint_state(&mut self) -> Bytes {
         let received = tokio::time::timeout(TIMEOUT, async {
             loop {
                 if let Request::Checkpoint { state } = self.next().await {
@@ -85,7 +85,7 @@ impl<R: Resource> Participant<R> {
 
     /// Whether the resource sends no request for a while.
     pub(crate) async fn is_silent(&mut self) -> bool {
-        let received = tokio::time::timeout(Duration::from_millis(1_500), self.hear());
+        let received = tokio::time::timeout(Duration::from_millis(1_500), self.next_request());
         received.await.is_err()
     }
 
@@ -93,7 +93,7 @@ impl<R: Resource> Participant<R> {
     /// recorded.
     pub(crate) async fn done(&mut self, transaction: Transaction) -> Kept {
         loop {
-            match self.hear().await {
+            match self.next_request().await {
                 // The resource has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Done {
@@ -106,8 +106,8 @@ impl<R: Resource> Participant<R> {
     }
 
     /// Everything that was found at the start.
-    pub(crate) async fn found(&mut self) -> Vec<Transaction> {
-        match self.hear().await {
+    pub(crate) async fn found_prepared(&mut self) -> Vec<Transaction> {
+        match self.next_request().await {
             Request::FoundPrepared { transactions } => transactions,
             other => panic!("{other:?}"),
         }
@@ -117,7 +117,7 @@ impl<R: Resource> Participant<R> {
         let (transaction, work) = (t(sequence), Bytes::copy_from_slice(work.as_bytes()));
         self.resource.tell(Event::Prepare { transaction, work });
         loop {
-            match self.hear().await {
+            match self.next_request().await {
                 // The resource has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
                 Request::Vote { vote, .. } => return vote,
@@ -158,7 +158,7 @@ pub(crate) fn abort(sequence: u64) -> Event {
 }
 
 /// The reason for a no vote.
-pub(crate) fn words(vote: Vote) -> String {
+pub(crate) fn rejection_reason(vote: Vote) -> String {
     match vote {
         Vote::No { reason } => String::from_utf8(reason.to_vec()).unwrap(),
         other => panic!("{other:?}"),

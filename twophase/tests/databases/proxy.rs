@@ -162,11 +162,11 @@ async fn serve(
                 if recodes {
                     replace(&mut up[..count], ENCODING);
                 }
-                let said = &up[..count];
-                let mut words = said.windows(preparation.len());
+                let request = &up[..count];
+                let mut words = request.windows(preparation.len());
                 let prepares = words.any(|words| words == preparation.as_bytes());
                 let fault = fault.lock().unwrap().take_if(|_| prepares && !translates && !recodes);
-                if fault == Some(Fault::LosesQuestion) || server.write_all(said).await.is_err() {
+                if fault == Some(Fault::LosesQuestion) || server.write_all(request).await.is_err() {
                     return;
                 }
                 let Some(fault) = fault else { continue };

@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, proxy},
-    participant::{Participant, YES, commit, insert, server, settings, t, words},
+    participant::{Participant, YES, commit, insert, rejection_reason, server, settings, t},
 };
 use consensus_core::{
     contract::atomic_commit::{Event, Request},
@@ -19,7 +19,7 @@ async fn prepare(participant: &mut Participant, sequences: Range<u64>) {
         participant.resource.tell(event);
     }
     for _ in sequences {
-        let request = participant.hear().await;
+        let request = participant.next_request().await;
         let is_yes = matches!(&request, Request::Vote { vote, .. } if *vote == YES);
         assert!(is_yes, "{request:?}");
     }
@@ -35,7 +35,7 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
     // A sweep would list the prepared transactions.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for round in 0..5 {
         let sequences = round * CONCURRENT..(round + 1) * CONCURRENT;
         prepare(&mut participant, sequences.clone()).await;
@@ -43,7 +43,7 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
             participant.resource.tell(commit(sequence));
         }
         for _ in sequences {
-            let request = participant.hear().await;
+            let request = participant.next_request().await;
             assert!(matches!(request, Request::Done { .. }), "{request:?}");
         }
         // A connection that was just used is not tested.
@@ -68,7 +68,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     // A survey would detect the failure first.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     prepare(&mut participant, 1..5).await;
     for sequence in 1..4 {
         participant.end(commit(sequence)).await;
@@ -76,7 +76,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     // Wait until the participant's connections are idle.
     assert!(participant.is_silent().await);
     stall.send(()).unwrap();
-    let rejected = words(participant.prepare(5, &insert(5)).await);
+    let rejected = rejection_reason(participant.prepare(5, &insert(5)).await);
     assert!(rejected.contains("does not respond"), "{rejected}");
     assert_eq!(participant.prepare(6, &insert(6)).await, YES);
     for sequence in [4, 6] {

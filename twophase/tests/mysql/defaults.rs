@@ -22,7 +22,7 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
     settings.lock_timeout = Duration::from_secs(60);
     settings.statement_timeout = Duration::from_secs(60);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let work = "UPDATE t SET value = value + 1 WHERE id = 1 AND @@completion_type = 'NO_CHAIN' \
                 /*M! AND @@idle_write_transaction_timeout = 0 */";
     let waiting = "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_current_waits'";
@@ -57,11 +57,11 @@ pub(crate) async fn a_null_in_the_outcome_table_blocks_no_recovery() {
             .into()
     };
     let mut participant = Participant::start(uncached()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     drop(participant);
     let mut participant = Participant::start(uncached()).await;
-    assert_eq!(participant.found().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [t(1)]);
     participant.end(commit(1)).await;
     assert_eq!(server.number("SELECT id FROM t").await, 1);
 }

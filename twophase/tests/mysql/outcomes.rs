@@ -7,7 +7,8 @@ use crate::{
         until,
     },
     participant::{
-        Participant, YES, abort, commit, insert, past, server, server_with, settings, t, words,
+        Participant, YES, abort, commit, insert, rejection_reason, server, server_with, settings,
+        t, via_proxy,
     },
     servers::Server,
 };
@@ -47,8 +48,8 @@ pub(crate) async fn a_commit_without_its_row_is_not_done() {
     let mut server = server().await;
     // COM_RESET_CONNECTION, with its length: as poolers send it between two clients.
     let resets = Fault::Adds(&[1, 0, 0, 0, 0x1f]);
-    let mut participant = Participant::start(past(resets, &server)).await;
-    assert_eq!(participant.found().await, []);
+    let mut participant = Participant::start(via_proxy(resets, &server)).await;
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.resource.tell(commit(1));
     let watch = participant.resource.watch();
@@ -72,7 +73,7 @@ pub(crate) async fn a_commit_without_its_row_is_not_done() {
 pub(crate) async fn a_backup_that_locks_all_tables_delays_outcomes() {
     let server = server().await;
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     let mut backup = server.connection().await;
     backup
@@ -99,7 +100,7 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     server.let_recover("clerk").await;
     let clerk_options = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
     let mut participant = Participant::start(clerk_options.clone()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
@@ -110,16 +111,19 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     drop(participant);
 
     let mut participant = Participant::start(clerk_options).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
         participant.resource.tell(commit(sequence));
     }
-    let rejected = words(participant.prepare(3, &insert(3)).await);
+    let rejected = rejection_reason(participant.prepare(3, &insert(3)).await);
     assert!(rejected.contains("read_only = ON"), "{rejected}");
     server.run("SET GLOBAL read_only = 0").await;
     let mut done = 0;
     while done < 2 {
-        done += usize::from(matches!(participant.hear().await, Request::Done { .. }));
+        done += usize::from(matches!(
+            participant.next_request().await,
+            Request::Done { .. }
+        ));
     }
     assert_eq!(
         server.query("SELECT id FROM t ORDER BY id").await,
@@ -133,7 +137,7 @@ pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
@@ -176,7 +180,7 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     let mut settings = settings(opts);
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     let (mut attempts, mut committed) = (0, BTreeSet::new());
     until("a payment reaches the new primary", async || {
         for _ in 0..20 {
@@ -186,7 +190,7 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
             participant.resource.tell(event);
             let vote = loop {
                 // Outcomes of earlier transactions are interleaved with the votes.
-                if let Request::Vote { vote, .. } = participant.hear().await {
+                if let Request::Vote { vote, .. } = participant.next_request().await {
                     break vote;
                 }
             };
@@ -226,7 +230,7 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
     // No survey notices the switchover first.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
 
     // Create the marker table on the new server, as replication would.
@@ -263,7 +267,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
     let mut operator = server.connection().await;
@@ -310,7 +314,7 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     let mut settings = settings(opts.into());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=LIMIT + 2 {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
         participant.end(commit(sequence)).await;
@@ -345,7 +349,7 @@ pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
     let opts = OptsBuilder::from_opts(server.opts());
     settings.database = opts.socket(proxy_path.to_str()).into();
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     // This holds even if the work raises the connection's idle timeout to hours.
     let work = format!("SET SESSION wait_timeout = 28800; {}", insert(1));
     assert_eq!(participant.prepare(1, &work).await, YES);
@@ -365,7 +369,7 @@ pub(crate) async fn a_lost_machine_holds_nothing_for_long() {
 pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settled() {
     let server = server().await;
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
@@ -385,7 +389,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
         .await;
     }
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     // The events that the protocol delivers after a restart, for every transaction that it voted
     // for.
     for transaction in [t(1), t(2)] {
@@ -418,7 +422,7 @@ pub(crate) async fn more_transactions_are_in_doubt_than_there_are_connections() 
     let mut settings = settings(server.opts());
     settings.connections = 2;
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=6 {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
@@ -440,7 +444,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     // The open transactions are known here, so no search is needed.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     let (mut next, mut voted, mut expected) = (0, 0, Vec::new());
     for round in 1..=6 {
         let kill_at = voted + 5 * round;
@@ -456,7 +460,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
                     .tell(Event::Prepare { transaction, work });
                 open += 1;
             }
-            match participant.hear().await {
+            match participant.next_request().await {
                 Request::Vote { transaction, vote } if vote == YES => {
                     voted += 1;
                     let event = match transaction.sequence % 3 {
@@ -483,7 +487,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     // A rollback is not forced to disk: the last ones are prepared again, and found at the next start.
     drop(participant);
     let mut participant = Participant::start(server.opts()).await;
-    for transaction in participant.found().await {
+    for transaction in participant.found_prepared().await {
         assert_eq!(transaction.sequence % 3, 0, "{transaction} was committed");
         participant.end(abort(transaction.sequence)).await;
     }

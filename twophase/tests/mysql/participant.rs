@@ -12,7 +12,7 @@ use consensus_core::{ClusterId, NodeId};
 use mysql_async::{Conn, Opts, OptsBuilder, prelude::Queryable as _};
 use twophase::mysql::{Mysql, Perform, Refusal, Settings};
 
-pub(crate) use participant::{YES, abort, commit, t, words};
+pub(crate) use participant::{YES, abort, commit, rejection_reason, t};
 
 pub(crate) type Participant = participant::Participant<Mysql>;
 
@@ -64,7 +64,7 @@ pub(crate) async fn server_with(options: &[&str]) -> Server {
 }
 
 /// The address of a proxy that injects a fault before the server.
-pub(crate) fn past(fault: Fault, server: &Server) -> Opts {
+pub(crate) fn via_proxy(fault: Fault, server: &Server) -> Opts {
     let server_path = server.socket();
     let proxy_path = server_path.with_file_name("proxy");
     let _ = std::fs::remove_file(&proxy_path);

@@ -3,7 +3,9 @@
 
 use crate::{
     databases::{bank::Database as _, until},
-    participant::{Participant, Script, YES, abort, commit, insert, server, settings, t, words},
+    participant::{
+        Participant, Script, YES, abort, commit, insert, rejection_reason, server, settings, t,
+    },
     servers::is_mysql,
 };
 use consensus_core::{NodeId, service::external::Resource as _};
@@ -37,7 +39,13 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
     let names_table = matches!(&rejected, MysqlError::NotTransactional(tables) if tables == "log");
     assert!(names_table, "{rejected}");
     server.run("ALTER TABLE bank.log ENGINE = InnoDB").await;
-    assert_eq!(Participant::start(server.opts()).await.found().await, []);
+    assert_eq!(
+        Participant::start(server.opts())
+            .await
+            .found_prepared()
+            .await,
+        []
+    );
 }
 
 /// The table is created while the participant is running.
@@ -46,7 +54,7 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
     let mut settings = settings(server.opts());
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings.clone()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     let versions = match is_mysql() {
         true => "",
@@ -63,7 +71,7 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
                 participant.end(abort(sequence)).await;
                 None
             }
-            false => Some(words(vote)),
+            false => Some(rejection_reason(vote)),
         }
     });
     let rejected = rejected.await;
@@ -74,9 +82,9 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
     // A prepared transaction is not kept waiting, not even by a restart.
     drop(participant);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [t(1)]);
     sequence += 1;
-    let rejected = words(participant.prepare(sequence, &insert(sequence)).await);
+    let rejected = rejection_reason(participant.prepare(sequence, &insert(sequence)).await);
     assert!(
         rejected.contains("engine is not transactional: log"),
         "{rejected}"
@@ -98,7 +106,7 @@ pub(crate) async fn a_table_that_is_being_created_delays_no_work() {
     settings.sweep = Duration::from_millis(50);
     settings.lock_timeout = Duration::from_secs(600);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     let mut other = server.connection().await;
     let make = "CREATE TABLE bank.log AS SELECT SLEEP(600) AS slept";
     tokio::spawn(async move { other.query_drop(make).await });
@@ -136,7 +144,7 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
     administrator.query_drop(make).await.unwrap();
 
     let mut participant = Participant::start(clerk_options).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
@@ -157,7 +165,7 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
         other.query_drop(sql).await.unwrap();
     }
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2, 3] {
         assert_eq!(participant.prepare(sequence, &insert(sequence)).await, YES);
     }
@@ -166,7 +174,7 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     server.restart().await;
 
     let mut participant = Participant::start(server.opts()).await;
-    let mut discovered = participant.found().await;
+    let mut discovered = participant.found_prepared().await;
     discovered.sort_unstable();
     assert_eq!(discovered, [t(1), t(2), t(3)]);
     participant.end(commit(1)).await;
@@ -195,7 +203,7 @@ pub(crate) async fn a_first_start_waits_for_a_read_only_server() {
     let server = server().await;
     server.run("SET GLOBAL read_only = 1").await;
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     server.run("SET GLOBAL read_only = 0").await;
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
@@ -212,7 +220,7 @@ pub(crate) async fn two_participants_share_a_database() {
         Participant::start_with(second).await,
     ];
     for (participant, id) in participants.iter_mut().zip([1, 2]) {
-        assert_eq!(participant.found().await, []);
+        assert_eq!(participant.found_prepared().await, []);
         assert_eq!(participant.prepare(1, &insert(id)).await, YES);
     }
     for participant in &mut participants {
@@ -233,16 +241,16 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     settings.sweep = Duration::from_millis(50);
     let mut second = Participant::start_with(settings).await;
     assert_eq!(
-        (first.found().await, second.found().await),
+        (first.found_prepared().await, second.found_prepared().await),
         (vec![], vec![])
     );
     assert_eq!(first.prepare(1, &insert(1)).await, YES);
-    let rejected = words(second.prepare(2, &insert(2)).await);
+    let rejected = rejection_reason(second.prepare(2, &insert(2)).await);
     assert!(rejected.contains("node 2 of this cluster"), "{rejected}");
     assert!(second.is_silent().await);
     // The second participant takes over the name, as it would after a restart.
     drop(first);
-    assert_eq!(second.found().await, [t(1)]);
+    assert_eq!(second.found_prepared().await, [t(1)]);
     second.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

@@ -24,7 +24,7 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     assert!(CryptoProvider::get_default().is_none());
     let opts = Opts::from_url(&url(certified_host, "require_ssl=true&verify_ca=false"));
     let mut participant = Participant::start(opts.unwrap()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);

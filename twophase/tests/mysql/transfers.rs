@@ -1,7 +1,7 @@
 //! Payments from a PostgreSQL to a MariaDB server.
 
 use crate::{
-    databases::bank::{Bank, IS_PAID, PAYS},
+    databases::bank::{Bank, PAYEE, PAYER},
     postgres_servers, servers,
 };
 
@@ -26,7 +26,7 @@ pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
 
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
     let bank = bank().await;
-    bank.survives_kill_9_at_every_step(&[PAYS, IS_PAID]).await;
+    bank.survives_kill_9_at_every_step(&[PAYER, PAYEE]).await;
 }
 
 pub(crate) async fn payments_are_conserved_when_each_tenth_kills_somebody() {

@@ -2,7 +2,9 @@
 
 use crate::{
     databases::{bank::Database as _, proxy::Fault},
-    participant::{Participant, YES, abort, commit, insert, past, server, settings, t, words},
+    participant::{
+        Participant, YES, abort, commit, insert, rejection_reason, server, settings, t, via_proxy,
+    },
     servers::is_mysql,
 };
 use consensus_core::{
@@ -17,7 +19,7 @@ use twophase::mysql::Isolation;
 pub(crate) async fn work_is_voted_as_it_ends() {
     let server = server().await;
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
 
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     let prepared = participant.resource.watch().prepared().await.unwrap();
@@ -35,21 +37,21 @@ pub(crate) async fn work_is_voted_as_it_ends() {
     // The transaction is prepared, so that it keeps its row locks.
     assert_eq!(participant.prepare(3, "SELECT * FROM t").await, YES);
     participant.end(commit(3)).await;
-    let twice = words(participant.prepare(4, &insert(1)).await);
+    let twice = rejection_reason(participant.prepare(4, &insert(1)).await);
     assert!(
         twice.starts_with("1062 (23000): Duplicate entry"),
         "{twice}"
     );
     for implicit in ["COMMIT", "CREATE TABLE s (id int)", "TRUNCATE t", "BEGIN"] {
         let work = format!("{}; {implicit}", insert(5));
-        let rejected = words(participant.prepare(5, &work).await);
+        let rejected = rejection_reason(participant.prepare(5, &work).await);
         assert!(
             rejected.starts_with("1399 (XAE07): "),
             "{implicit}: {rejected}"
         );
     }
     assert_eq!(
-        words(participant.prepare(6, "panic").await),
+        rejection_reason(participant.prepare(6, "panic").await),
         "the work panicked"
     );
     // Never prepared: there is nothing to wait for.
@@ -72,7 +74,7 @@ pub(crate) async fn work_leaves_nothing_behind() {
     settings.connections = 1;
     settings.isolation = Isolation::RepeatableRead;
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     let leaves = "SET SESSION sql_mode = '', SESSION innodb_lock_wait_timeout = 50; \
                   SELECT GET_LOCK('l', 0); SET @left = 1; USE other";
     // MySQL rejects temporary tables in such a transaction.
@@ -102,7 +104,7 @@ pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
     let server = server().await;
     server.run("INSERT INTO bank.t (id) VALUES (1), (2)").await;
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     let mut other = server.connection().await;
     other
         .query_drop("SET innodb_lock_wait_timeout = 1")
@@ -130,7 +132,7 @@ pub(crate) async fn written_rows_are_counted_in_every_sql_mode() {
     let mut settings = settings(server.opts());
     settings.isolation = Isolation::RepeatableRead;
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert(1)).await, YES);
     participant.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
@@ -149,7 +151,7 @@ pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
     let mut settings = settings(server.opts());
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=3 {
         let work = format!("INSERT INTO name VALUES ({sequence}, 'é')");
         assert_eq!(participant.prepare(sequence, &work).await, YES);
@@ -176,7 +178,7 @@ pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
         let mut settings = settings(opts.into());
         settings.connections = 1;
         let mut participant = Participant::start_with(settings).await;
-        assert_eq!(participant.found().await, []);
+        assert_eq!(participant.found_prepared().await, []);
         for sequence in from..from + 3 {
             let work = "INSERT INTO zone VALUES (@@time_zone)";
             assert_eq!(participant.prepare(sequence, work).await, YES);
@@ -195,8 +197,8 @@ pub(crate) async fn a_lost_response_to_prepare_is_looked_up() {
         } else {
             Fault::LosesQuestion
         };
-        let mut participant = Participant::start(past(fault, &server)).await;
-        participant.found().await;
+        let mut participant = Participant::start(via_proxy(fault, &server)).await;
+        participant.found_prepared().await;
         let sequence = u64::from(passes) + 1;
         let vote = participant.prepare(sequence, &insert(sequence)).await;
         assert_eq!(vote == YES, passes, "{vote:?}");
@@ -213,7 +215,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     let server = server().await;
     server.run("INSERT INTO bank.t (id) VALUES (1)").await;
     let mut participant = Participant::start(server.opts()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     let change = "UPDATE t SET value = 1 WHERE id = 1";
     let (transaction, work) = (t(1), format!("{change}; SELECT SLEEP(9)").into());
     participant
@@ -224,10 +226,10 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
         tokio::task::yield_now().await;
     }
     participant.resource.tell(abort(1));
-    let Request::Vote { vote, .. } = participant.hear().await else {
+    let Request::Vote { vote, .. } = participant.next_request().await else {
         panic!("it has not voted");
     };
-    assert_eq!(words(vote), "given up");
+    assert_eq!(rejection_reason(vote), "given up");
     participant.done(t(1)).await;
     assert_eq!(participant.prepare(2, change).await, YES);
     participant.end(commit(2)).await;
@@ -242,7 +244,7 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     settings.lock_timeout = Duration::from_secs(60);
     settings.statement_timeout = Duration::from_secs(60);
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     // The heavier transaction wins: the participant is the victim.
     let mut other = server.connection().await;
     other.query_drop("BEGIN").await.unwrap();
@@ -269,7 +271,7 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
         other.query_drop("ROLLBACK").await.unwrap();
     };
     let (vote, ()) = tokio::join!(participant.prepare(1, &work), meets);
-    let rejected = words(vote);
+    let rejected = rejection_reason(vote);
     let is_expected = ["1399 (XAE07): ", "1614 (XA102): "].map(|code| rejected.contains(code));
     assert!(is_expected.contains(&true), "{rejected}");
     assert_eq!(server.query("SELECT id FROM t").await, ["1", "2"]);

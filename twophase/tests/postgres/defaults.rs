@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{TIMEOUT, bank::Database as _, proxy::Fault, until},
-    participant::{Participant, Script, YES, abort, commit, past, t, words},
+    participant::{Participant, Script, YES, abort, commit, rejection_reason, t, via_proxy},
     servers::Server,
 };
 use consensus_core::{ClusterId, contract::atomic_commit::Event, service::external::Resource as _};
@@ -13,7 +13,7 @@ const INSERT: &str = "INSERT INTO t VALUES (1)";
 pub(crate) async fn fsync_off_stops_a_start_and_new_work() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     server.set("ALTER SYSTEM SET fsync = off").await;
     let mut sequence = 1;
@@ -21,7 +21,7 @@ pub(crate) async fn fsync_off_stops_a_start_and_new_work() {
         sequence += 1;
         let vote = participant.prepare(sequence, INSERT).await;
         if vote != YES {
-            return Some(words(vote));
+            return Some(rejection_reason(vote));
         }
         participant.end(abort(sequence)).await;
         None
@@ -46,7 +46,7 @@ pub(crate) async fn stricter_defaults_apply_to_the_work_and_block_no_recovery() 
         )
         .await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let work = "INSERT INTO t SELECT 1 WHERE current_setting('synchronous_commit') = 'remote_apply' \
                 AND current_setting('transaction_isolation') = 'serializable'";
     assert_eq!(participant.prepare(1, work).await, YES);
@@ -54,7 +54,7 @@ pub(crate) async fn stricter_defaults_apply_to_the_work_and_block_no_recovery() 
     server.running().end_by("-QUIT");
     server.restart().await;
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [t(1)]);
     participant.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
@@ -71,10 +71,10 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
         ALTER DATABASE postgres SET standard_conforming_strings = off"#;
     server.query(roles).await;
     let work = "INSERT INTO t SELECT 1 WHERE current_user = 'owner'";
-    let mut config = past(Fault::LosesAnswer, &server);
+    let mut config = via_proxy(Fault::LosesAnswer, &server);
     config.user("monday");
     let mut participant = Participant::start(config).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, work).await, YES);
     drop(participant);
 
@@ -83,7 +83,7 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
     let mut settings = Settings::new(config, ClusterId(7));
     settings.statement_timeout = TIMEOUT * 10;
     let mut participant = Participant::start_with(settings).await;
-    assert_eq!(participant.found().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [t(1)]);
     server.running().end_by("-INT");
     server.restart().await;
     participant.end(commit(1)).await;

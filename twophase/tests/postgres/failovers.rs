@@ -7,13 +7,13 @@
 use crate::{
     databases::{
         TIMEOUT,
-        bank::{Bank, COORDINATOR, Database, IS_PAID, PAYS, Payments, Victim},
+        bank::{Bank, COORDINATOR, Database, PAYEE, PAYER, Payments, Victim},
         proxy::{self, Fault},
         server::Running,
         until,
     },
     outages::begin,
-    participant::{Participant, YES, commit, t, words},
+    participant::{Participant, YES, commit, rejection_reason, t},
     servers::Server,
 };
 use consensus_core::{
@@ -114,16 +114,16 @@ impl Bank<Pair, Pair> {
     async fn inject_fault(&mut self, fault: usize) -> &'static str {
         let (victim, name) = match fault % 10 {
             0 => (Victim::Node(COORDINATOR), "coordinator"),
-            2 | 3 => (Victim::Node(PAYS), "participants"),
-            5 | 6 => (Victim::Node(IS_PAID), "participants"),
-            4 => (Victim::Server(PAYS), "servers"),
-            1 | 7 | 9 => (Victim::Server(IS_PAID), "servers"),
+            2 | 3 => (Victim::Node(PAYER), "participants"),
+            5 | 6 => (Victim::Node(PAYEE), "participants"),
+            4 => (Victim::Server(PAYER), "servers"),
+            1 | 7 | 9 => (Victim::Server(PAYEE), "servers"),
             _ if (fault / 10).is_multiple_of(2) => {
-                self.pays.fail_over().await;
+                self.payer.fail_over().await;
                 return "synchronous failovers";
             }
             _ => {
-                self.is_paid.fail_over().await;
+                self.payee.fail_over().await;
                 return "asynchronous failovers";
             }
         };
@@ -157,7 +157,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         let mut config = config_of([pair.standby.socket(), pair.primary.socket()]);
         config.target_session_attrs(attributes);
         let mut participant = Participant::start(config.clone()).await;
-        participant.found().await;
+        participant.found_prepared().await;
         for sequence in [1, 2] {
             assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         }
@@ -166,7 +166,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         let read_only = "ALTER DATABASE postgres SET default_transaction_read_only = on";
         pair.query(read_only).await;
         let mut participant = Participant::start(config.clone()).await;
-        assert_eq!(participant.found().await, [t(1), t(2)]);
+        assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
         participant.end(commit(1)).await;
         drop(participant);
         pair.primary.kill();
@@ -195,7 +195,7 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
         let mut settings = Settings::new(config, cluster);
         settings.statement_timeout = statement_timeout;
         let mut participant = Participant::start_with(settings).await;
-        participant.found().await;
+        participant.found_prepared().await;
         participant.prepare(1, INSERT).await
     };
     let standby = pair.standby.socket();
@@ -219,7 +219,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     let mut settings = Settings::new(config_of([old.socket(), new.socket()]), ClusterId(7));
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings.clone()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     until("the standby has it", async || {
@@ -231,7 +231,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     old.kill();
     new.query("SELECT pg_promote()").await;
     // A restarted participant knows only this checkpoint.
-    let state = participant.news().await;
+    let state = participant.checkpoint_state().await;
     assert!(String::from_utf8_lossy(&state).contains(" 00000002 "));
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     old.restart().await;
@@ -252,7 +252,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     // old primary lacks.
     new.kill();
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.restore(state);
     let watch = participant.resource.watch();
     until("it is reported or listed", async || {
@@ -261,7 +261,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
         (is_listed || failure.contains("replaced by another")).then_some(())
     })
     .await;
-    let rejected = words(participant.prepare(4, INSERT).await);
+    let rejected = rejection_reason(participant.prepare(4, INSERT).await);
     assert!(rejected.contains("replaced by another"), "{rejected}");
     assert_eq!(watch.unsettled(), []);
     new.restart().await;
@@ -282,7 +282,7 @@ pub(crate) async fn a_warning_of_something_else_delays_no_commit() {
     pair.query("ALTER ROLE bank SET search_path = public, pg_catalog")
         .await;
     let mut participant = Participant::start(pair.primary.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     // Replay the commit as the log would. The transaction is no longer prepared, and its marker row
@@ -340,7 +340,7 @@ async fn one_of_two_is_silent(backlog: u32) {
     let mut settings = Settings::new(config.parse().unwrap(), ClusterId(7));
     settings.statement_timeout = Duration::from_secs(2);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let work = "CREATE TABLE t (id int)";
     assert_eq!(participant.prepare(1, work).await, YES);
 }
@@ -372,7 +372,7 @@ pub(crate) async fn a_commit_counts_as_soon_as_it_is_confirmed() {
     // Any wait for a further response lasts longer than this test.
     settings.statement_timeout = TIMEOUT * 10;
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let done = timeout(TIMEOUT, participant.end(commit(1)));
     done.await.expect("it waits for nothing else");
@@ -385,7 +385,7 @@ pub(crate) async fn a_survey_of_a_lost_server_leaves_time_to_work() {
     settings.statement_timeout = Duration::from_secs(6);
     settings.sweep = Duration::from_secs(2);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     stall.send(()).unwrap();
@@ -404,7 +404,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     // A survey would detect the failure first.
     settings.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     // Force each transaction onto a separate connection.
     let (client, connection) = server.config().connect(NoTls).await.unwrap();
     tokio::spawn(connection);
@@ -417,12 +417,12 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
     .await;
     client.batch_execute("ROLLBACK").await.unwrap();
     for _ in 1..=3 {
-        let request = participant.hear().await;
+        let request = participant.next_request().await;
         let is_yes = matches!(&request, Request::Vote { vote, .. } if *vote == YES);
         assert!(is_yes, "{request:?}");
     }
     stall.send(()).unwrap();
-    let rejected = words(participant.prepare(4, INSERT).await);
+    let rejected = rejection_reason(participant.prepare(4, INSERT).await);
     assert!(rejected.contains("does not respond"), "{rejected}");
     assert_eq!(participant.prepare(5, INSERT).await, YES);
 }
@@ -433,9 +433,9 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     let mut payments = Payments::default();
     let (mut names, mut strikes) = (BTreeMap::new(), BTreeMap::new());
     while let Some((name, receipt)) = payments.next(&bank).await {
-        names.extend(receipt.by.map(|transaction| (transaction, name)));
-        if payments.ended.is_multiple_of(10) {
-            let round = payments.ended / 10 - 1;
+        names.extend(receipt.transaction.map(|transaction| (transaction, name)));
+        if payments.finished.is_multiple_of(10) {
+            let round = payments.finished / 10 - 1;
             // A short run begins with the failovers.
             let fault = match payments.count {
                 ..100 => [8, 18, 0, 1, 3, 4][round % 6],
@@ -444,15 +444,15 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
             *strikes.entry(bank.inject_fault(fault).await).or_insert(0) += 1;
         }
     }
-    let [payer, is_paid] = bank.made().await;
+    let [payer, is_paid] = bank.settled_payments().await;
     assert_eq!(
-        payer, payments.begun,
+        payer, payments.started,
         "a synchronous standby has everything"
     );
-    let mut lost = payments.begun;
+    let mut lost = payments.started;
     lost.retain(|name, amount| is_paid.get(name) != Some(amount));
     let in_doubt = until(&format!("{lost:?} are listed"), async || {
-        Some(bank.in_doubt(IS_PAID)).filter(|in_doubt| in_doubt.len() == lost.len())
+        Some(bank.in_doubt(PAYEE)).filter(|in_doubt| in_doubt.len() == lost.len())
     })
     .await;
     for name in in_doubt
@@ -461,11 +461,11 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
     {
         assert!(lost.contains_key(name), "{name} is listed, and is there");
     }
-    assert_eq!(bank.in_doubt(PAYS), BTreeSet::new());
+    assert_eq!(bank.in_doubt(PAYER), BTreeSet::new());
     println!(
         "{} payments; faults: {strikes:?}; lost by asynchronous failovers and listed: {}; sums \
          conserved, nothing left prepared",
-        payments.ended,
+        payments.finished,
         lost.len()
     );
 }

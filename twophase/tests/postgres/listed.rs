@@ -32,7 +32,7 @@ async fn survey(server: &Server, participant: &mut Participant, sequence: u64) {
     let prepare =
         format!("SET ROLE app; BEGIN; INSERT INTO t VALUES (9); PREPARE TRANSACTION '{name}'");
     server.query(&prepare).await;
-    assert_eq!(participant.found().await, [t(sequence)]);
+    assert_eq!(participant.found_prepared().await, [t(sequence)]);
     participant.end(abort(sequence)).await;
 }
 
@@ -96,7 +96,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         (20_000, vec![t(1)], Discrepancy::LostAndOlder),
     ] {
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
-        participant.found().await;
+        participant.found_prepared().await;
         let last = lost + REMEMBERED_MAX - 1;
         let saved = Saved::Commits {
             // The history of a different server.
@@ -120,7 +120,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         let state = participant.resource.checkpoint();
         drop(participant);
         let mut participant = Participant::start_with(settings(&server, "bank")).await;
-        participant.found().await;
+        participant.found_prepared().await;
         participant.resource.restore(state);
         survey(&server, &mut participant, 90_001).await;
         assert_eq!(discrepancies(&participant), expected);
@@ -136,7 +136,7 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
 pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let mut server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let (first, last) = (2, REMEMBERED_MAX + 1);
     let state = encode(&Saved::Commits {
         history: history(&mut participant),
@@ -160,7 +160,7 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     server.restart().await;
 
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.restore(state);
     participant.end(replayed).await;
     survey(&server, &mut participant, 90_000).await;
@@ -175,7 +175,7 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     // No survey runs until the one requested below.
     rare_sweeps.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(rare_sweeps).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert_ne!(participant.redo, "row", "there is a table");
     participant.end(commit(1)).await;
@@ -194,11 +194,11 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     })
     .await;
     assert_eq!(discrepancies(&participant), lost);
-    let state = participant.news().await;
+    let state = participant.checkpoint_state().await;
     drop(participant);
 
     let mut participant = Participant::start_with(settings(&server, "app")).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.restore(state);
     assert_eq!(participant.prepare(3, INSERT).await, YES);
     participant.end(commit(3)).await;
@@ -215,7 +215,7 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
 pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     let server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "app")).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let redo = String::from_utf8(participant.redo.to_vec()).unwrap();
     participant.end(commit(1)).await;
@@ -233,7 +233,7 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     participant.done(transaction).await;
     assert_eq!(discrepancies(&participant), []);
     // From then on the log does not repeat its commit.
-    participant.news().await;
+    participant.checkpoint_state().await;
 }
 
 /// An operator has committed a transaction that its coordinator aborts. The participant's log does
@@ -241,7 +241,7 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
 pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     let server = server_with_role().await;
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let mut cluster = Cluster::<TwoPhase>::new(3, &Options::default());
     // The database is the resource of node 2, and node 3 does not vote.
     (cluster.silent, cluster.slow) = (vec![2, 3], vec![2]);
@@ -263,13 +263,13 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     cluster.settle();
     assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
     participant.resource.tell(abort(1));
-    let state = participant.news().await;
+    let state = participant.checkpoint_state().await;
     cluster.ask(2, Request::Checkpoint { state });
     drop(participant);
 
     cluster.crash(2);
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     for event in cluster.node(2).events.drain(..) {
         match event {
             Event::Restore { state } => participant.resource.restore(state),
@@ -292,7 +292,7 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
 pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     let server = server_with_role().await;
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
         server.set(&format!("ROLLBACK PREPARED '{name}'")).await;
@@ -305,11 +305,11 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     assert!(participant.resource.settle(t(1), Outcome::Abort));
     participant.done(t(1)).await;
     // From then on the log does not repeat its commit.
-    let state = participant.news().await;
+    let state = participant.checkpoint_state().await;
     drop(participant);
 
     let mut participant = Participant::start_with(settings(&server, "bank")).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.restore(state);
     survey(&server, &mut participant, 90_000).await;
     assert_eq!(discrepancies(&participant), []);
@@ -322,7 +322,7 @@ async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) ->
     // The participant surveys once at startup, and once when its state is restored.
     rare_sweeps.sweep = Duration::from_secs(3600);
     let mut participant = Participant::start_with(rare_sweeps.clone()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     let state = encode(&Saved::Commits {
         history: history(&mut participant),
@@ -331,9 +331,9 @@ async fn end_manually(server: &Server, role: &str, sequence: u64, verb: &str) ->
     });
     drop(participant);
     let mut participant = Participant::start_with(rare_sweeps).await;
-    assert_eq!(participant.found().await, [t(sequence)]);
+    assert_eq!(participant.found_prepared().await, [t(sequence)]);
     participant.resource.restore(state);
-    assert_eq!(participant.found().await, [t(sequence)]);
+    assert_eq!(participant.found_prepared().await, [t(sequence)]);
     participant.resource.tell(abort(sequence));
     let forgotten = [(t(sequence), Discrepancy::Forgotten)];
     until("it is listed", async || {
@@ -370,14 +370,14 @@ pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
         let mut participant = end_manually(&server, "bank", sequence, verb).await;
         assert!(participant.resource.settle(t(sequence), Outcome::Commit));
         if verb == "ROLLBACK" {
-            let next_report = participant.news().await;
+            let next_report = participant.checkpoint_state().await;
             assert_eq!(
                 discrepancies(&participant),
                 [(t(sequence), Discrepancy::Missing)]
             );
             drop(participant);
             participant = Participant::start_with(settings(&server, "bank")).await;
-            participant.found().await;
+            participant.found_prepared().await;
             participant.resource.restore(next_report);
             assert_eq!(
                 discrepancies(&participant),

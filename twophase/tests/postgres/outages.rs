@@ -7,7 +7,7 @@ use crate::{
         proxy::{self, Fault},
         skip, until,
     },
-    participant::{Participant, YES, abort, commit, counted, past, t, words},
+    participant::{Participant, YES, abort, commit, counted, rejection_reason, t, via_proxy},
     servers::Server,
 };
 use bytes::Bytes;
@@ -44,12 +44,12 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
     for restarts in [false, true] {
         let mut server = Server::with_table().await;
         let fault = Fault::Kills(server.running().process());
-        let mut settings = Settings::new(past(fault, &server), ClusterId(7));
+        let mut settings = Settings::new(via_proxy(fault, &server), ClusterId(7));
         settings.statement_timeout = Duration::from_secs(3);
         let mut participant = Participant::start_with(settings).await;
-        participant.found().await;
+        participant.found_prepared().await;
         let vote = tokio::time::timeout(TIMEOUT, participant.prepare(1, INSERT));
-        let rejected = words(vote.await.expect("it votes"));
+        let rejected = rejection_reason(vote.await.expect("it votes"));
         assert!(rejected.contains("did not end within 6s"), "{rejected}");
         let watch = participant.resource.watch();
         assert!(watch.failure().is_some());
@@ -58,7 +58,7 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
             drop(participant);
             server.restart().await;
             participant = Participant::start(server.config()).await;
-            assert_eq!(participant.found().await, [t(1)]);
+            assert_eq!(participant.found_prepared().await, [t(1)]);
             participant.end(abort(1)).await;
         } else {
             server.restart().await;
@@ -85,7 +85,7 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     begin(&mut participant, 1, "SELECT pg_sleep(9)");
     let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     until("the first has the only connection", async || {
@@ -94,14 +94,20 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     .await;
     begin(&mut participant, 2, INSERT);
     participant.resource.tell(abort(2));
-    let request = participant.hear().await;
+    let request = participant.next_request().await;
     let Request::Vote { transaction, vote } = request else {
         panic!("{request:?}");
     };
-    assert_eq!((transaction, words(vote)), (t(2), "given up".to_owned()));
+    assert_eq!(
+        (transaction, rejection_reason(vote)),
+        (t(2), "given up".to_owned())
+    );
     participant.done(t(2)).await;
     participant.resource.tell(abort(1));
-    assert!(matches!(participant.hear().await, Request::Vote { .. }));
+    assert!(matches!(
+        participant.next_request().await,
+        Request::Vote { .. }
+    ));
     participant.done(t(1)).await;
 }
 
@@ -112,7 +118,7 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     settings.connections = 1;
     settings.statement_timeout = Duration::from_secs(3);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     begin(
         &mut participant,
         1,
@@ -124,7 +130,11 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     })
     .await;
     begin(&mut participant, 2, INSERT);
-    let mut votes = [participant.hear().await, participant.hear().await].map(|request| {
+    let mut votes = [
+        participant.next_request().await,
+        participant.next_request().await,
+    ]
+    .map(|request| {
         let Request::Vote { transaction, vote } = request else {
             panic!("{request:?}");
         };
@@ -133,7 +143,7 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     votes.sort_by_key(|(transaction, _)| *transaction);
     let [(_, first), (_, second)] = votes;
     assert_eq!(first, YES);
-    let rejected = words(second);
+    let rejected = rejection_reason(second);
     assert!(rejected.contains("no connection within 3s"), "{rejected}");
     participant.end(commit(1)).await;
 }
@@ -143,18 +153,18 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
 pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     let server = Server::start(8).await;
     let mut first = Participant::start(server.config()).await;
-    first.found().await;
+    first.found_prepared().await;
     let (config, connections) = counted(&server);
     let mut second = Participant::start(config).await;
-    second.found().await;
+    second.found_prepared().await;
     let before = connections.load(SeqCst);
     (1..=10).for_each(|sequence| begin(&mut second, sequence, INSERT));
     for _ in 1..=10 {
-        let request = second.hear().await;
+        let request = second.next_request().await;
         let Request::Vote { vote, .. } = request else {
             panic!("{request:?}");
         };
-        let rejected = words(vote);
+        let rejected = rejection_reason(vote);
         assert!(rejected.contains("start_as"), "{rejected}");
     }
     // Each attempt opens a connection, and so do the surveys.
@@ -178,7 +188,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
     let mut participant = Participant::start_with(settings.clone()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     cut.send(true).unwrap();
     // If it exited cleanly at that moment, the server could notice.
@@ -191,7 +201,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let discovered = tokio::time::timeout(TIMEOUT, async {
         loop {
             // The participant reports nothing while another connection holds its name.
-            let discovered = participant.found().await;
+            let discovered = participant.found_prepared().await;
             if !discovered.is_empty() {
                 return discovered;
             }
@@ -222,7 +232,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     let mut config = server.config();
     config.user("app");
     let mut participant = Participant::start(config.clone()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert_ne!(participant.redo, "row", "there is a table already");
     participant.end(commit(1)).await;
@@ -258,7 +268,7 @@ pub(crate) async fn a_running_participant_notices_its_table() {
     let mut settings = Settings::new(config, ClusterId(7));
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     for sequence in [1, 2] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     }
@@ -299,7 +309,7 @@ pub(crate) async fn a_participant_that_has_panicked_reports_it() {
     settings.sweep = Duration::MAX;
     settings.connections = usize::MAX;
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     let watch = participant.resource.watch();
@@ -335,7 +345,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         (10, true, search, search_again),
     ] {
         let mut participant = Participant::start(config.clone()).await;
-        participant.found().await;
+        participant.found_prepared().await;
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
         participant.end(commit(sequence)).await;
         let (transaction, redo) = (t(sequence), participant.redo.clone());
@@ -362,7 +372,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         assert_eq!(watch.unsettled(), []);
         let failure = failure.unwrap();
         assert!(failure.contains("atomic_commit_outcome"), "{failure}");
-        let rejected = words(participant.prepare(sequence + 1, INSERT).await);
+        let rejected = rejection_reason(participant.prepare(sequence + 1, INSERT).await);
         assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
         // A prepared transaction needs no proof, and its locks are released.
         participant.end(commit(prepared_sequence)).await;
@@ -385,7 +395,7 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
     let mut settings = Settings::new(config, ClusterId(7));
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     let restore = format!(
@@ -422,7 +432,7 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     let mut settings = Settings::new(config, ClusterId(7));
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings.clone()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let take_number = "SELECT pg_current_xact_id()";
     for _ in 0..3 {
         server.query(take_number).await;
@@ -435,7 +445,7 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
     server.restart().await;
 
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.tell(Event::Commit {
         transaction,
         redo: redo.clone(),
@@ -459,7 +469,7 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     for gid in server.query("SELECT gid FROM pg_prepared_xacts").await {
         server.query(&format!("ROLLBACK PREPARED '{gid}'")).await;

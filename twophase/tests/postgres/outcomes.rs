@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{TIMEOUT, bank::Database as _, proxy::Fault, until},
-    participant::{Participant, YES, abort, commit, past, t, words},
+    participant::{Participant, YES, abort, commit, rejection_reason, t, via_proxy},
     servers::Server,
 };
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub(crate) async fn two_participants_share_a_database() {
     let mut first = Participant::start_as(2, server.config()).await;
     let mut second = Participant::start_as(3, server.config()).await;
     assert_eq!(
-        (first.found().await, second.found().await),
+        (first.found_prepared().await, second.found_prepared().await),
         (vec![], vec![])
     );
     assert_eq!(first.prepare(1, INSERT).await, YES);
@@ -53,18 +53,18 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     settings.sweep = Duration::from_millis(50);
     let mut second = Participant::start_with(settings).await;
     assert_eq!(
-        (first.found().await, second.found().await),
+        (first.found_prepared().await, second.found_prepared().await),
         (vec![], vec![])
     );
     assert_eq!(first.prepare(1, INSERT).await, YES);
-    let rejected = words(second.prepare(2, INSERT).await);
+    let rejected = rejection_reason(second.prepare(2, INSERT).await);
     assert!(rejected.contains("start_as"), "{rejected}");
     assert!(second.is_silent().await);
     let failure = second.resource.watch().failure().unwrap();
     assert!(failure.contains("start_as"), "{failure}");
     // The second participant takes over the name, as it would after a restart.
     drop(first);
-    assert_eq!(second.found().await, [t(1)]);
+    assert_eq!(second.found_prepared().await, [t(1)]);
     second.end(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
@@ -73,7 +73,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
 pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     drop(participant);
     server.kill();
@@ -81,12 +81,12 @@ pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     server.restart().await;
 
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     participant.resource.tell(commit(1));
     assert!(participant.is_silent().await);
     let failure = participant.resource.watch().failure().unwrap();
     assert!(failure.contains("in recovery"), "{failure}");
-    let rejected = words(participant.prepare(2, INSERT).await);
+    let rejected = rejection_reason(participant.prepare(2, INSERT).await);
     assert!(rejected.contains("in recovery"), "{rejected}");
     server.query("SELECT pg_promote()").await;
     assert_eq!(participant.done(t(1)).await, Kept::Log);
@@ -109,7 +109,7 @@ pub(crate) async fn nothing_counts_before_the_standby_has_it() {
 /// Like the previous test, with a server whose messages are not in English.
 pub(crate) async fn a_translated_warning_is_understood() {
     let server = Server::start(8).await;
-    let config = past(Fault::Translates, &server);
+    let config = via_proxy(Fault::Translates, &server);
     counts_only_with_its_standby(server, config).await;
 }
 
@@ -118,12 +118,12 @@ async fn counts_only_with_its_standby(server: Server, config: Config) {
     let mut settings = Settings::new(config, ClusterId(7));
     settings.statement_timeout = Duration::from_secs(2);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     server
         .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
         .await;
-    let rejected = words(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
+    let rejected = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
     assert!(!rejected.is_empty());
     participant.resource.tell(commit(1));
     // Longer than the server may wait for the standby.
@@ -159,7 +159,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
             server.query(&prepare).await;
         } else {
             let mut participant = Participant::start_with(settings.clone()).await;
-            participant.found().await;
+            participant.found_prepared().await;
             assert_eq!(participant.prepare(1, INSERT).await, YES);
             redo = participant.redo.clone();
             drop(participant);
@@ -171,7 +171,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         // A commit is tried again when this is too short, and a vote is not.
         settings.statement_timeout = Duration::from_secs(1);
         let mut participant = Participant::start_with(settings).await;
-        assert_eq!(participant.found().await, [t(1)]);
+        assert_eq!(participant.found_prepared().await, [t(1)]);
         server
             .set("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
             .await;
@@ -210,7 +210,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
             settings.statement_timeout = Duration::from_secs(1);
         }
         let mut participant = Participant::start_with(settings.clone()).await;
-        assert_eq!(participant.found().await, [t(1)]);
+        assert_eq!(participant.found_prepared().await, [t(1)]);
         let absent_standby_sql = "ALTER SYSTEM SET synchronous_standby_names = 'nobody'";
         server.set(absent_standby_sql).await;
         participant.resource.tell(commit(1));
@@ -232,7 +232,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
             .await;
             drop(participant);
             participant = Participant::start_with(settings).await;
-            participant.found().await;
+            participant.found_prepared().await;
             // The participant's log replays the commit.
             participant.resource.tell(commit(1));
         }
@@ -250,7 +250,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
 pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let (client, connection) = server.config().connect(NoTls).await.unwrap();
     tokio::spawn(connection);
@@ -261,7 +261,7 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
         (server.number(waiting).await > 0).then_some(())
     })
     .await;
-    let rejected = words(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
+    let rejected = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
     assert!(rejected.starts_with("55P03: "), "{rejected}");
     assert!(rejected.contains("atomic_commit_outcome"), "{rejected}");
     assert!(!rejected.contains("start_as"), "{rejected}");
@@ -277,7 +277,7 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
 pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settled() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert_eq!(
         participant.prepare(2, "INSERT INTO t VALUES (2)").await,
@@ -314,7 +314,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     // Its outcome is sent again after a restart: the first is still settled.
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.end(commit(1)).await;
 }
 
@@ -323,7 +323,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
 pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     drop(participant);
     let prepared = server.query("SELECT gid FROM pg_prepared_xacts").await;
@@ -332,7 +332,7 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
         .await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let second_vote = participant.prepare(1, "INSERT INTO t VALUES (7)").await;
     assert_eq!(second_vote, YES);
     participant.end(abort(1)).await;
@@ -345,7 +345,7 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     // Asked again, because the acknowledgement was lost.
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.end(abort(2)).await;
     assert_eq!(participant.resource.watch().unsettled(), []);
 }
@@ -355,7 +355,7 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
 pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     for sequence in [1, 2, 3] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
     }
@@ -370,13 +370,13 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
         .await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(state);
     participant.resource.tell(commit(2));
     let (mut is_reported, mut is_done) = (false, false);
     let result = tokio::time::timeout(TIMEOUT, async {
         while !is_reported || !is_done {
-            match participant.hear().await {
+            match participant.next_request().await {
                 Request::FoundPrepared { transactions } => {
                     is_reported |= transactions.contains(&t(3));
                 }
@@ -392,7 +392,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     let state = participant.resource.checkpoint();
     drop(participant);
     let mut participant = Participant::start_as(2, server.config()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(state);
     assert_eq!(unsettled(&participant).await, expected);
     assert!(participant.resource.settle(t(3), Outcome::Abort));
@@ -412,7 +412,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
             .await;
     }
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, [t(1), t(2)]);
+    assert_eq!(participant.found_prepared().await, [t(1), t(2)]);
     // The log replays a third transaction, whose commit left no proof.
     participant.end(commit(3)).await;
     assert_eq!(participant.resource.watch().taken_over(), [t(3)]);
@@ -424,7 +424,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     drop(participant);
 
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     // The participant's log replays the outcomes that no checkpoint covers.
     participant.end(commit(1)).await;
     participant.end(commit(3)).await;
@@ -445,7 +445,7 @@ pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_as
         Event::Recovered { transaction, redo }
     };
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.tell(recovered(1));
     participant.end(commit(1)).await;
     assert_eq!(participant.resource.watch().unsettled(), []);
@@ -453,7 +453,7 @@ pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_as
     drop(participant);
     // The coordinator may take longer than to the first start.
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant.resource.tell(recovered(2));
     participant.end(commit(2)).await;
     assert_eq!(participant.resource.watch().taken_over(), [t(2)]);
@@ -464,7 +464,7 @@ pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_as
 pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     server.kill();
     participant.resource.tell(abort(1));
@@ -475,10 +475,10 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
         .resource
         .tell(Event::Prepare { transaction, work });
     server.restart().await;
-    let Request::Vote { vote, .. } = participant.hear().await else {
+    let Request::Vote { vote, .. } = participant.next_request().await else {
         panic!("it has not voted");
     };
-    let rejected = words(vote);
+    let rejected = rejection_reason(vote);
     assert!(rejected.contains("still being ended"), "{rejected}");
     participant.done(t(1)).await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
@@ -490,11 +490,11 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
 pub(crate) async fn a_restarted_participant_redoes_its_work() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     drop(participant);
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, [t(1)]);
+    assert_eq!(participant.found_prepared().await, [t(1)]);
     assert_eq!(
         participant.prepare(1, "INSERT INTO t VALUES (9)").await,
         YES
@@ -507,7 +507,7 @@ pub(crate) async fn a_restarted_participant_redoes_its_work() {
 pub(crate) async fn work_that_is_given_up_is_stopped() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let work = Bytes::from_static(b"LOCK t; SELECT pg_sleep(9)");
     let transaction = t(1);
     participant
@@ -519,7 +519,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     })
     .await;
     participant.resource.tell(abort(1));
-    let vote = participant.hear().await;
+    let vote = participant.next_request().await;
     assert!(
         matches!(&vote, Request::Vote { vote: Vote::No { reason }, .. } if reason == "given up"),
         "{vote:?}"

@@ -13,7 +13,7 @@ use std::sync::{Arc, atomic::AtomicU32};
 use tokio_postgres::{Client, Config};
 use twophase::postgres::{Perform, Postgres, Refusal, Settings};
 
-pub(crate) use participant::{YES, abort, commit, t, words};
+pub(crate) use participant::{YES, abort, commit, rejection_reason, t};
 
 pub(crate) type Participant = participant::Participant<Postgres>;
 
@@ -32,7 +32,7 @@ impl Perform for Script {
 }
 
 /// The address of a proxy that injects a fault before the server.
-pub(crate) fn past(fault: Fault, server: &Server) -> Config {
+pub(crate) fn via_proxy(fault: Fault, server: &Server) -> Config {
     past_counted(fault, server).0
 }
 

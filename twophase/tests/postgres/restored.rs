@@ -20,7 +20,7 @@ use twophase::postgres::{Discrepancy, Settings};
 pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     assert_eq!(
         participant.prepare(2, "INSERT INTO t VALUES (2)").await,
@@ -61,7 +61,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     let mut settings = Settings::new(server.config(), ClusterId(7));
     settings.sweep = Duration::from_millis(50);
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     let dump = "CREATE TABLE dump AS TABLE atomic_commit_outcome";
@@ -82,7 +82,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
 pub(crate) async fn a_backup_without_proofs_is_noticed() {
     let server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let state = participant.resource.checkpoint();
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
@@ -112,7 +112,7 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
 pub(crate) async fn a_moved_database_keeps_its_commits() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     drop(participant);
@@ -125,7 +125,7 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     let copy = "CREATE DATABASE moved TEMPLATE postgres";
     server.query(copy).await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     // The copy was made too early for these.
     for sequence in [2, 3] {
         assert_eq!(participant.prepare(sequence, INSERT).await, YES);
@@ -139,7 +139,7 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     let mut config = server.config();
     config.dbname("moved");
     let mut participant = Participant::start(config).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     // The participant's log replays the last commits.
     participant.end(commit(1)).await;
     participant.resource.tell(commit(3));

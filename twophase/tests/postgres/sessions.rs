@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, proxy::Fault, until},
-    participant::{Participant, YES, commit, past, t, words},
+    participant::{Participant, YES, commit, rejection_reason, t, via_proxy},
     servers::Server,
 };
 use consensus_core::{
@@ -17,7 +17,7 @@ async fn participant(server: &Server) -> Participant {
     let mut settings = Settings::new(server.config(), consensus_core::ClusterId(7));
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     participant
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
     }
     // Rejected, and rolled back together with all its effects.
     let rejected = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
-    let rejected = words(participant.prepare(4, rejected).await);
+    let rejected = rejection_reason(participant.prepare(4, rejected).await);
     assert!(rejected.starts_with("0A000: "), "{rejected}");
     assert_eq!(
         participant.prepare(5, "INSERT INTO t VALUES (5)").await,
@@ -90,7 +90,7 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     let mut config = server.config();
     config.user("app");
     let mut participant = Participant::start(config.clone()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     let work = "INSERT INTO t VALUES (1)";
     assert_eq!(participant.prepare(1, work).await, YES);
     let (transaction, redo) = (t(1), participant.redo.clone());
@@ -99,7 +99,7 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     let mut another = config.clone();
     another.user("clerk");
     let mut participant = Participant::start(another).await;
-    assert_eq!(participant.found().await, [transaction]);
+    assert_eq!(participant.found_prepared().await, [transaction]);
     let event = Event::Commit { transaction, redo };
     participant.resource.tell(event.clone());
     let watch = participant.resource.watch();
@@ -110,7 +110,7 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     );
     drop(participant);
     let mut participant = Participant::start(config).await;
-    assert_eq!(participant.found().await, [transaction]);
+    assert_eq!(participant.found_prepared().await, [transaction]);
     participant.end(event).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
 }
@@ -127,7 +127,7 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
     let mut config = server.config();
     config.user("app");
     let mut participant = Participant::start(config).await;
-    participant.found().await;
+    participant.found_prepared().await;
     for (sequence, role) in [
         (1, "SET LOCAL ROLE clerk"),
         (2, "SET ROLE clerk"),
@@ -148,10 +148,13 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
 pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     let server = Server::start(8).await;
     server.query("CREATE TABLE name (name text)").await;
-    let mut settings = Settings::new(past(Fault::Recodes, &server), consensus_core::ClusterId(7));
+    let mut settings = Settings::new(
+        via_proxy(Fault::Recodes, &server),
+        consensus_core::ClusterId(7),
+    );
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
-    participant.found().await;
+    participant.found_prepared().await;
     for sequence in [1, 2] {
         let work = "INSERT INTO name VALUES ('é')";
         assert_eq!(participant.prepare(sequence, work).await, YES);

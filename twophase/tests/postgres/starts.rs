@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{bank::Database as _, until},
-    participant::{Participant, Script, YES, abort, commit, t, words},
+    participant::{Participant, Script, YES, abort, commit, rejection_reason, t},
     released_steps::{Stepping, Steps},
     servers::Server,
 };
@@ -60,7 +60,7 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
 pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     let (transaction, redo) = (t(1), participant.redo.clone());
@@ -72,7 +72,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     assert!(rejected.contains("`start` once more"), "{rejected}");
 
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, [t(2)]);
+    assert_eq!(participant.found_prepared().await, [t(2)]);
     participant.end(commit(2)).await;
     participant.end(commit(1)).await;
     let state = participant.resource.checkpoint();
@@ -81,7 +81,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     server.kill();
     server.restart().await;
     let mut participant = Participant::start_as(2, server.config()).await;
-    assert_eq!(participant.found().await, []);
+    assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(state);
     participant
         .resource
@@ -104,7 +104,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
 pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start_as(2, server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     participant.end(commit(1)).await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
@@ -119,7 +119,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
     // The second time it has only the state that the first one saved.
     for _ in 0..2 {
         let mut participant = Participant::start(server.config()).await;
-        assert_eq!(participant.found().await, []);
+        assert_eq!(participant.found_prepared().await, []);
         participant.resource.restore(state);
         participant.resource.tell(replayed.clone());
         let watch = participant.resource.watch();
@@ -129,14 +129,14 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
             (is_listed || failure.contains("as node 2")).then_some(())
         })
         .await;
-        let rejected = words(participant.prepare(3, INSERT).await);
+        let rejected = rejection_reason(participant.prepare(3, INSERT).await);
         assert!(rejected.contains("as node 2"), "{rejected}");
         assert_eq!(watch.unsettled(), []);
         state = participant.resource.checkpoint();
     }
 
     let mut participant = Participant::start_as(2, server.config()).await;
-    assert_eq!(participant.found().await, [transaction]);
+    assert_eq!(participant.found_prepared().await, [transaction]);
     participant.resource.restore(state);
     participant.end(replayed).await;
     assert_eq!(participant.resource.unsettled(), []);
@@ -147,7 +147,7 @@ pub(crate) async fn a_participant_that_loses_its_nodes_name_concludes_nothing() 
 pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_start() {
     let mut server = Server::with_table().await;
     let mut participant = Participant::start(server.config()).await;
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     let (transaction, redo) = (t(1), participant.redo.clone());
     drop(participant);
@@ -169,7 +169,7 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
     assert_eq!(watch.unsettled(), []);
     drop(resource);
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(participant.found().await, [transaction]);
+    assert_eq!(participant.found_prepared().await, [transaction]);
     participant.end(commit(1)).await;
     assert_eq!(server.number("SELECT count(*) FROM t").await, 1);
 }
@@ -179,10 +179,10 @@ pub(crate) async fn a_promoted_standby_holds_the_transactions_prepared_under_sta
 pub(crate) async fn a_node_waits_for_the_transactions_prepared_under_start() {
     let server = Server::with_table().await;
     let mut first = Participant::start(server.config()).await;
-    first.found().await;
+    first.found_prepared().await;
     assert_eq!(first.prepare(1, INSERT).await, YES);
     let mut second = Participant::start_as(2, server.config()).await;
-    let rejected = words(second.prepare(2, INSERT).await);
+    let rejected = rejection_reason(second.prepare(2, INSERT).await);
     assert!(rejected.contains("`start` once more"), "{rejected}");
     first.end(commit(1)).await;
     assert_eq!(second.prepare(2, INSERT).await, YES);

@@ -86,7 +86,7 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
     server.restart().await;
     let started = Postgres::start_as_with(NodeId(2), settings, Script, tls).await;
     let mut participant = Participant::new(started.unwrap());
-    participant.found().await;
+    participant.found_prepared().await;
     assert_eq!(
         participant.prepare(1, "INSERT INTO t VALUES (1)").await,
         YES

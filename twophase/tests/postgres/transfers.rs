@@ -2,7 +2,7 @@
 
 use crate::{
     databases::{
-        bank::{Bank, COORDINATOR, Database as _, IS_PAID, PAYS, Paid, Victim},
+        bank::{Bank, COORDINATOR, Database as _, PAYEE, PAYER, Receipt, Victim},
         until,
     },
     servers::Server,
@@ -24,12 +24,12 @@ pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
 /// TP-01 to TP-12 and TP-33 with real processes.
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
     let bank = bank().await;
-    bank.survives_kill_9_at_every_step(&[IS_PAID]).await;
+    bank.survives_kill_9_at_every_step(&[PAYEE]).await;
 }
 
 pub(crate) async fn payments_survive_the_loss_of_a_replicated_coordinator() {
     let (payer, is_paid) = (Server::start(64).await, Server::start(64).await);
-    let bank = Bank::of(5, payer, is_paid);
+    let bank = Bank::with_nodes(5, payer, is_paid);
     bank.survives_the_loss_of_its_coordinator().await;
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn the_first_release_rejects_the_directories_of_participants() 
     payment.await.unwrap();
     let command = bank.nodes.command(&[]);
     let directory = Path::new(command.get_args().next().unwrap());
-    let versions = [COORDINATOR, PAYS, IS_PAID].map(|node| {
+    let versions = [COORDINATOR, PAYER, PAYEE].map(|node| {
         let identity = directory.join(format!("data-{node}/identity"));
         fs::read(identity).unwrap()[12]
     });
@@ -61,7 +61,7 @@ pub(crate) async fn slow_work_is_committed() {
     let slow = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
                 'BEGIN PERFORM pg_sleep(6); RETURN NEW; END'; \
                 CREATE TRIGGER slow BEFORE INSERT ON payment FOR EACH ROW EXECUTE FUNCTION slow()";
-    bank.is_paid.query(slow).await;
+    bank.payee.query(slow).await;
     let payment = tokio::task::spawn_blocking(bank.payer("slow", 10));
     assert_eq!(payment.await.unwrap().tries, 1, "it was asked for again");
     let payments = ["quick", "slow"].map(|name| (name.to_owned(), 10));
@@ -73,13 +73,13 @@ pub(crate) async fn a_node_reports_the_error_of_its_database() {
     let bank = bank().await;
     // After one payment, the directory is fully initialized.
     pay(&bank, "rent").await.unwrap();
-    bank.nodes.kill(PAYS);
-    let address = bank.pays.address();
+    bank.nodes.kill(PAYER);
+    let address = bank.payer.address();
     let address = address.replace("dbname=postgres", "dbname=nothing");
     let mut command = bank.nodes.command(&["run", "2", &address]);
     let log_file = Path::new(command.get_args().next().unwrap()).join("said");
     command.stderr(File::create(&log_file).unwrap());
-    bank.nodes.run_as(PAYS, command);
+    bank.nodes.run_as(PAYER, command);
     until("it says that there is no such database", async || {
         let log = fs::read_to_string(&log_file).unwrap();
         log.contains("\"nothing\" does not exist").then_some(())
@@ -87,7 +87,7 @@ pub(crate) async fn a_node_reports_the_error_of_its_database() {
     .await;
 }
 
-fn pay(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Paid> {
+fn pay(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Receipt> {
     tokio::task::spawn_blocking(bank.payer(name, 10))
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     let payment = pay(&bank, "rent");
     until("both are in doubt", async || {
         let has_ended = bank.nodes.has_ended(COORDINATOR);
-        let prepared = (bank.pays.prepared().await, bank.is_paid.prepared().await);
+        let prepared = (bank.payer.prepared().await, bank.payee.prepared().await);
         if has_ended && prepared == (0, 0) {
             // The coordinator dies before any participant receives a decision. The first decision
             // may be an abort, while the nodes are connecting.
@@ -119,12 +119,12 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
         assert_eq!(bank.nodes.ask(&settle), Ok(String::new()));
     }
     until("nothing is prepared", async || {
-        let prepared = (bank.pays.prepared().await, bank.is_paid.prepared().await);
+        let prepared = (bank.payer.prepared().await, bank.payee.prepared().await);
         (prepared == (0, 0)).then_some(())
     })
     .await;
 
-    for node in [COORDINATOR, PAYS, IS_PAID] {
+    for node in [COORDINATOR, PAYER, PAYEE] {
         bank.kill(Victim::Node(node));
     }
     let command = bank.nodes.command(&[]);
@@ -134,11 +134,11 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     let lost = dir.with_extension("lost");
     fs::rename(&dir, &lost).unwrap();
     fs::remove_dir_all(&lost).unwrap();
-    for node in [COORDINATOR, PAYS, IS_PAID] {
+    for node in [COORDINATOR, PAYER, PAYEE] {
         bank.run(node, None);
     }
     let receipt = payment.await.unwrap();
-    assert_eq!(receipt.by, None, "it was paid once more");
+    assert_eq!(receipt.transaction, None, "it was paid once more");
     pay(&bank, "fuel").await.unwrap();
     let payments = ["food", "rent", "fuel"].map(|name| (name.to_owned(), 10));
     bank.audit(&payments.into()).await;

@@ -1,7 +1,7 @@
 //! Log compaction: the outcomes, in-doubt transactions and heuristic decisions that a rewritten log
 //! retains.
 
-use crate::presumptions::{ALL, Cluster, cluster, each};
+use crate::presumptions::{ALL, Cluster, cluster, options_for};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Input, NodeId, Protocol as _,
@@ -11,10 +11,10 @@ use consensus_core::{
 use twophase::{Message, Options, Presumption, Record, Timer};
 
 /// Rewrites the whole log of `node`, in as many steps as that takes.
-fn rewrite_log(c: &mut Cluster, node: u16) {
-    let last = c.node(node).last();
-    while (c.node(node).disk.keys().next()).is_some_and(|first| *first <= last) {
-        c.input(node, Input::Reclaim(last.next()));
+fn rewrite_log(cluster: &mut Cluster, node: u16) {
+    let last = cluster.node(node).last();
+    while (cluster.node(node).disk.keys().next()).is_some_and(|first| *first <= last) {
+        cluster.input(node, Input::Reclaim(last.next()));
     }
 }
 
@@ -22,20 +22,20 @@ fn rewrite_log(c: &mut Cluster, node: u16) {
 #[test]
 fn a_rewritten_log_recovers_the_same_state() {
     for presumption in ALL {
-        let mut c = cluster(3, &each(presumption));
+        let mut cluster = cluster(3, &options_for(presumption));
         for token in 1..=5 {
-            c.begin(token, &[1, 2, 3]);
-            c.settle();
+            cluster.begin(token, &[1, 2, 3]);
+            cluster.settle();
         }
-        c.begin(6, &[1, 2, 3]);
+        cluster.begin(6, &[1, 2, 3]);
         // Node 2 has voted and receives nothing more.
-        c.settle_without(&[3]);
+        cluster.settle_without(&[3]);
         for node in [1, 2] {
-            c.crash(node);
-            let before = c.node(node).protocol.status();
-            rewrite_log(&mut c, node);
-            c.crash(node);
-            let after = c.node(node).protocol.status();
+            cluster.crash(node);
+            let before = cluster.node(node).protocol.status();
+            rewrite_log(&mut cluster, node);
+            cluster.crash(node);
+            let after = cluster.node(node).protocol.status();
             assert_eq!(before.in_doubt, after.in_doubt);
             assert_eq!(before.uncovered, after.uncovered);
             assert_eq!(before.live, after.live);
@@ -44,61 +44,66 @@ fn a_rewritten_log_recovers_the_same_state() {
 }
 
 /// Node 2 votes for `transaction`, and an operator decides there before it receives more.
-fn decide_by_hand_at_2(c: &mut Cluster, transaction: Transaction, outcome: Outcome) -> Transaction {
-    let asks = |message: &Message| matches!(message, Message::Prepare { transaction: t, .. } if *t == transaction);
-    let prepare = (c.network.iter()).position(|(_, to, message)| *to == 2 && asks(message));
-    let (_, _, message) = c.network.remove(prepare.expect("it is asked"));
+fn decide_by_hand_at_2(
+    cluster: &mut Cluster,
+    transaction: Transaction,
+    outcome: Outcome,
+) -> Transaction {
+    let is_prepare = |message: &Message| matches!(message, Message::Prepare { transaction: t, .. } if *t == transaction);
+    let prepare =
+        (cluster.network.iter()).position(|(_, to, message)| *to == 2 && is_prepare(message));
+    let (_, _, message) = cluster.network.remove(prepare.expect("it is asked"));
     let from = NodeId(1);
-    c.input(2, Input::Receive { from, message });
+    cluster.input(2, Input::Receive { from, message });
     let decide = Request::DecideByHand {
         transaction,
         outcome,
     };
-    c.input(2, Input::Request(decide));
+    cluster.input(2, Input::Request(decide));
     transaction
 }
 
 /// A heuristic commit, after which all other messages are delivered.
-fn commit_by_hand_at_2(c: &mut Cluster) -> Transaction {
-    let transaction = decide_by_hand_at_2(c, first(1), Outcome::Commit);
-    c.settle();
+fn commit_by_hand_at_2(cluster: &mut Cluster) -> Transaction {
+    let transaction = decide_by_hand_at_2(cluster, first(1), Outcome::Commit);
+    cluster.settle();
     transaction
 }
 
 /// Node 2 commits by a heuristic decision. Its resource applies that after the true outcome has
 /// arrived, and its checkpoint includes it.
-fn committed_by_hand(truth: Outcome) -> Cluster {
-    let mut c = cluster(3, &Options::default());
-    c.slow = vec![2];
-    if truth == Outcome::Abort {
-        c.refusing = vec![3];
+fn committed_by_hand(actual: Outcome) -> Cluster {
+    let mut cluster = cluster(3, &Options::default());
+    cluster.slow = vec![2];
+    if actual == Outcome::Abort {
+        cluster.refusing = vec![3];
     }
-    c.begin(1, &[1, 2, 3]);
-    let transaction = commit_by_hand_at_2(&mut c);
+    cluster.begin(1, &[1, 2, 3]);
+    let transaction = commit_by_hand_at_2(&mut cluster);
     // A later transaction shows that the coordinator has forgotten this one.
-    c.begin(2, &[1, 2, 3]);
-    c.settle();
-    if truth == Outcome::Abort {
-        c.input(2, Input::Timer(Timer::Outcome(transaction)));
-        c.settle();
+    cluster.begin(2, &[1, 2, 3]);
+    cluster.settle();
+    if actual == Outcome::Abort {
+        cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
+        cluster.settle();
     }
     let kept = Kept::Log;
-    c.input(2, Input::Request(Request::Done { transaction, kept }));
+    cluster.input(2, Input::Request(Request::Done { transaction, kept }));
     let state = Bytes::from_static(b"with it");
-    c.input(2, Input::Request(Request::Checkpoint { state }));
-    c
+    cluster.input(2, Input::Request(Request::Checkpoint { state }));
+    cluster
 }
 
 /// A commit that a checkpoint covers is not sent again, although the true outcome arrived before
 /// the resource had applied the heuristic decision.
 #[test]
 fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered() {
-    for truth in [Outcome::Commit, Outcome::Abort] {
-        let mut c = committed_by_hand(truth);
-        let damage = c.node(2).protocol.status().damage;
-        assert_eq!(damage, usize::from(truth == Outcome::Abort), "{truth:?}");
-        c.crash(2);
-        assert_eq!(c.outcome(2, first(1)), None, "{truth:?}");
+    for actual in [Outcome::Commit, Outcome::Abort] {
+        let mut cluster = committed_by_hand(actual);
+        let damage = cluster.node(2).protocol.status().damage;
+        assert_eq!(damage, usize::from(actual == Outcome::Abort), "{actual:?}");
+        cluster.crash(2);
+        assert_eq!(cluster.outcome(2, first(1)), None, "{actual:?}");
     }
 }
 
@@ -106,42 +111,43 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered() {
 /// is rewritten and although an operator has seen the damage.
 #[test]
 fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() {
-    let mut c = cluster(3, &Options::default());
-    c.refusing = vec![3];
-    c.begin(1, &[1, 2, 3]);
-    let transaction = commit_by_hand_at_2(&mut c);
-    c.input(2, Input::Timer(Timer::Outcome(transaction)));
-    c.settle();
-    assert_eq!(c.node(2).protocol.status().damage, 1);
-    c.input(
+    let mut cluster = cluster(3, &Options::default());
+    cluster.refusing = vec![3];
+    cluster.begin(1, &[1, 2, 3]);
+    let transaction = commit_by_hand_at_2(&mut cluster);
+    cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
+    cluster.settle();
+    assert_eq!(cluster.node(2).protocol.status().damage, 1);
+    cluster.input(
         2,
         Input::Request(Request::AcknowledgeDamage { transaction }),
     );
-    rewrite_log(&mut c, 2);
-    let whole = c.node(2).disk.clone();
-    for length in 1..=whole.len() {
+    rewrite_log(&mut cluster, 2);
+    let full_log = cluster.node(2).disk.clone();
+    for length in 1..=full_log.len() {
         // A power loss may keep any prefix of the rewritten records, on top of the old records.
-        c.node(2).disk = whole.clone().into_iter().take(length).collect();
-        c.crash(2);
-        c.settle();
+        cluster.node(2).disk = full_log.clone().into_iter().take(length).collect();
+        cluster.crash(2);
+        cluster.settle();
         assert_ne!(
-            outcome_reported_by_2(&mut c, transaction),
+            outcome_reported_by_2(&mut cluster, transaction),
             Some(Outcome::Commit)
         );
     }
 }
 
 /// Node 2's response to another participant that asks it for the outcome.
-fn outcome_reported_by_2(c: &mut Cluster, transaction: Transaction) -> Option<Outcome> {
+fn outcome_reported_by_2(cluster: &mut Cluster, transaction: Transaction) -> Option<Outcome> {
     let (presumption, boot, from) = (Presumption::Abort, Boot(1), NodeId(3));
     let message = Message::Inquire {
         transaction,
         presumption,
         boot,
     };
-    c.network.clear();
-    c.input(2, Input::Receive { from, message });
-    c.network
+    cluster.network.clear();
+    cluster.input(2, Input::Receive { from, message });
+    cluster
+        .network
         .drain(..)
         .find_map(|(_, _, message)| match message {
             Message::Decision { outcome, .. } => Some(outcome),
@@ -153,52 +159,56 @@ fn outcome_reported_by_2(c: &mut Cluster, transaction: Transaction) -> Option<Ou
 /// compared with that outcome when it arrives, although the log was rewritten in between.
 #[test]
 fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming() {
-    let mut c = cluster(3, &Options::default());
-    c.refusing = vec![3];
-    c.begin(1, &[1, 2, 3]);
-    let transaction = decide_by_hand_at_2(&mut c, first(1), Outcome::Commit);
-    let undelivered: Vec<_> = c.network.drain(..).collect();
-    rewrite_log(&mut c, 2);
-    c.crash(2);
+    let mut cluster = cluster(3, &Options::default());
+    cluster.refusing = vec![3];
+    cluster.begin(1, &[1, 2, 3]);
+    let transaction = decide_by_hand_at_2(&mut cluster, first(1), Outcome::Commit);
+    let undelivered: Vec<_> = cluster.network.drain(..).collect();
+    rewrite_log(&mut cluster, 2);
+    cluster.crash(2);
     assert_eq!(
-        c.outcome(2, transaction),
+        cluster.outcome(2, transaction),
         Some(Outcome::Commit),
         "it is rebuilt"
     );
-    assert_eq!(outcome_reported_by_2(&mut c, transaction), None);
-    c.network.extend(undelivered);
-    c.settle();
-    c.input(2, Input::Timer(Timer::Outcome(transaction)));
-    c.settle();
-    assert_eq!(c.node(2).protocol.status().damage, 1);
+    assert_eq!(outcome_reported_by_2(&mut cluster, transaction), None);
+    cluster.network.extend(undelivered);
+    cluster.settle();
+    cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
+    cluster.settle();
+    assert_eq!(cluster.node(2).protocol.status().damage, 1);
 }
 
 /// A checkpoint holds a heuristic commit: rewritten behind it, the commit is not sent to the resource
 /// again.
 #[test]
 fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaiming() {
-    for truth in [Outcome::Commit, Outcome::Abort] {
-        let mut c = cluster(3, &Options::default());
-        if truth == Outcome::Abort {
-            c.refusing = vec![3];
+    for actual in [Outcome::Commit, Outcome::Abort] {
+        let mut cluster = cluster(3, &Options::default());
+        if actual == Outcome::Abort {
+            cluster.refusing = vec![3];
         }
-        c.begin(1, &[1, 2, 3]);
-        let transaction = decide_by_hand_at_2(&mut c, first(1), Outcome::Commit);
-        let undelivered: Vec<_> = c.network.drain(..).collect();
-        let before = c.node(2).last().next();
+        cluster.begin(1, &[1, 2, 3]);
+        let transaction = decide_by_hand_at_2(&mut cluster, first(1), Outcome::Commit);
+        let undelivered: Vec<_> = cluster.network.drain(..).collect();
+        let before = cluster.node(2).last().next();
         let state = Bytes::from_static(b"with it");
-        c.input(2, Input::Request(Request::Checkpoint { state }));
+        cluster.input(2, Input::Request(Request::Checkpoint { state }));
         // All records except the checkpoint are rewritten, so they now follow it.
-        c.input(2, Input::Reclaim(before));
-        c.crash(2);
-        assert_eq!(c.outcome(2, transaction), None, "{truth:?}");
-        c.network.extend(undelivered);
-        c.settle();
-        c.input(2, Input::Timer(Timer::Outcome(transaction)));
-        c.settle();
-        let damage = usize::from(truth == Outcome::Abort);
-        assert_eq!(c.node(2).protocol.status().damage, damage, "{truth:?}");
-        assert_eq!(c.node(2).protocol.status().in_doubt, [], "{truth:?}");
+        cluster.input(2, Input::Reclaim(before));
+        cluster.crash(2);
+        assert_eq!(cluster.outcome(2, transaction), None, "{actual:?}");
+        cluster.network.extend(undelivered);
+        cluster.settle();
+        cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
+        cluster.settle();
+        let damage = usize::from(actual == Outcome::Abort);
+        assert_eq!(
+            cluster.node(2).protocol.status().damage,
+            damage,
+            "{actual:?}"
+        );
+        assert_eq!(cluster.node(2).protocol.status().in_doubt, [], "{actual:?}");
     }
 }
 
@@ -209,56 +219,67 @@ fn every_heuristic_decision_is_remembered_however_small_the_steps_are() {
         reclaim_step: 1,
         ..Options::default()
     };
-    let mut c = cluster(3, &options);
+    let mut cluster = cluster(3, &options);
     let second = Transaction {
         sequence: 2,
         ..first(1)
     };
-    c.begin(1, &[1, 2, 3]);
-    c.begin(2, &[1, 2, 3]);
+    cluster.begin(1, &[1, 2, 3]);
+    cluster.begin(2, &[1, 2, 3]);
     for transaction in [first(1), second] {
-        decide_by_hand_at_2(&mut c, transaction, Outcome::Abort);
+        decide_by_hand_at_2(&mut cluster, transaction, Outcome::Abort);
     }
-    let undelivered: Vec<_> = c.network.drain(..).collect();
-    rewrite_log(&mut c, 2);
-    c.crash(2);
-    c.network.extend(undelivered);
-    c.settle();
+    let undelivered: Vec<_> = cluster.network.drain(..).collect();
+    rewrite_log(&mut cluster, 2);
+    cluster.crash(2);
+    cluster.network.extend(undelivered);
+    cluster.settle();
     for transaction in [first(1), second] {
-        c.input(2, Input::Timer(Timer::Outcome(transaction)));
-        c.settle();
+        cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
+        cluster.settle();
     }
-    assert_eq!(c.node(2).protocol.status().damage, 2, "all else committed");
+    assert_eq!(
+        cluster.node(2).protocol.status().damage,
+        2,
+        "all else committed"
+    );
 }
 
 /// The only participant's commit is the decision. A coordinator that has not received it gets the
 /// same response from a later incarnation, although nothing else needs the record any more.
 #[test]
 fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
-    let mut c = cluster(2, &Options::default());
+    let mut cluster = cluster(2, &Options::default());
     let transaction = first(1);
-    c.begin(1, &[2]);
-    while c.deliver_to(2) {}
-    assert_eq!(c.outcome(2, transaction), Some(Outcome::Commit));
-    c.network.clear();
+    cluster.begin(1, &[2]);
+    while cluster.deliver_to(2) {}
+    assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Commit));
+    cluster.network.clear();
     let state = Bytes::from_static(b"with it");
-    c.input(2, Input::Request(Request::Checkpoint { state }));
+    cluster.input(2, Input::Request(Request::Checkpoint { state }));
     for _ in 0..2 {
-        rewrite_log(&mut c, 2);
-        c.crash(2);
-        c.network.clear();
-        assert_eq!(c.outcome(2, transaction), None, "the checkpoint covers it");
+        rewrite_log(&mut cluster, 2);
+        cluster.crash(2);
+        cluster.network.clear();
+        assert_eq!(
+            cluster.outcome(2, transaction),
+            None,
+            "the checkpoint covers it"
+        );
     }
-    c.input(1, Input::Timer(Timer::Votes(transaction)));
-    c.settle();
-    assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
+    cluster.input(1, Input::Timer(Timer::Votes(transaction)));
+    cluster.settle();
+    assert_eq!(
+        cluster.answer(1),
+        Some((Outcome::Commit, AbortReason::None))
+    );
     // The next transaction shows that the coordinator has forgotten this one, so the record may be
     // dropped.
-    c.begin(2, &[2]);
-    c.settle();
-    rewrite_log(&mut c, 2);
+    cluster.begin(2, &[2]);
+    cluster.settle();
+    rewrite_log(&mut cluster, 2);
     let of_first = |record: &Record| matches!(record, Record::Committed { transaction: t, .. } if *t == transaction);
-    assert!(!c.node(2).disk.values().any(of_first));
+    assert!(!cluster.node(2).disk.values().any(of_first));
 }
 
 /// A heuristically aborted transaction that the resource still holds after a crash is rolled back,
@@ -266,44 +287,44 @@ fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
 #[test]
 fn a_heuristically_aborted_transaction_is_not_orphaned_in_the_resource() {
     for (truth_is_known, is_seen) in [(false, false), (true, false), (true, true)] {
-        let mut c = cluster(3, &Options::default());
-        c.begin(1, &[1, 2, 3]);
-        let transaction = decide_by_hand_at_2(&mut c, first(1), Outcome::Abort);
+        let mut cluster = cluster(3, &Options::default());
+        cluster.begin(1, &[1, 2, 3]);
+        let transaction = decide_by_hand_at_2(&mut cluster, first(1), Outcome::Abort);
         if truth_is_known {
-            c.settle();
-            assert_eq!(c.node(2).protocol.status().damage, 1);
+            cluster.settle();
+            assert_eq!(cluster.node(2).protocol.status().damage, 1);
         }
         if is_seen {
-            c.ask(2, Request::AcknowledgeDamage { transaction });
+            cluster.ask(2, Request::AcknowledgeDamage { transaction });
         }
-        c.crash(2);
-        assert_eq!(c.outcome(2, transaction), None);
+        cluster.crash(2);
+        assert_eq!(cluster.outcome(2, transaction), None);
         let transactions = vec![transaction];
-        c.input(2, Input::Request(Request::FoundPrepared { transactions }));
-        assert_eq!(c.outcome(2, transaction), Some(Outcome::Abort));
+        cluster.input(2, Input::Request(Request::FoundPrepared { transactions }));
+        assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
     }
 }
 
 /// Whatever the resource holds that was never voted for is rolled back.
 #[test]
 fn an_orphan_of_the_resource_is_aborted() {
-    let mut c = cluster(2, &Options::default());
+    let mut cluster = cluster(2, &Options::default());
     let orphan = first(9);
     let transactions = vec![orphan];
-    c.input(2, Input::Request(Request::FoundPrepared { transactions }));
-    assert_eq!(c.outcome(2, orphan), Some(Outcome::Abort));
+    cluster.input(2, Input::Request(Request::FoundPrepared { transactions }));
+    assert_eq!(cluster.outcome(2, orphan), Some(Outcome::Abort));
 }
 
 /// A coordinator that presumes abort never resends one. A transaction that an operator committed in
 /// the database would never be compared with its outcome.
 #[test]
 fn a_presumed_abort_is_redelivered_after_a_restart() {
-    let mut c = cluster(3, &Options::default());
-    (c.slow, c.refusing) = (vec![2], vec![3]);
-    c.begin(1, &[2, 3]);
-    c.settle();
+    let mut cluster = cluster(3, &Options::default());
+    (cluster.slow, cluster.refusing) = (vec![2], vec![3]);
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
     let transaction = first(1);
-    assert_eq!(c.outcome(2, transaction), Some(Outcome::Abort));
-    c.crash(2);
-    assert_eq!(c.outcome(2, transaction), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
+    cluster.crash(2);
+    assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
 }

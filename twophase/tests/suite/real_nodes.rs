@@ -45,10 +45,10 @@ pub(super) struct State {
     pub(super) prepared: BTreeMap<Transaction, Bytes>,
     pub(super) committed: BTreeSet<Bytes>,
     unsettled: Vec<Transaction>,
-    says: Vec<Request>,
+    requests: Vec<Request>,
     waker: Option<Waker>,
     /// Selects the events to hold back.
-    holds: Option<fn(&Event) -> bool>,
+    should_hold: Option<fn(&Event) -> bool>,
     pub(super) held: Vec<Event>,
 }
 
@@ -72,7 +72,7 @@ impl State {
             }
             _ => return,
         };
-        self.say(request);
+        self.submit(request);
     }
 
     fn vote(&mut self, transaction: Transaction, work: Bytes) -> Vote {
@@ -89,8 +89,8 @@ impl State {
         Vote::Yes { redo: work }
     }
 
-    fn say(&mut self, request: Request) {
-        self.says.push(request);
+    fn submit(&mut self, request: Request) {
+        self.requests.push(request);
         if let Some(waker) = &self.waker {
             waker.wake_by_ref();
         }
@@ -103,13 +103,13 @@ impl Names {
     }
 
     /// Holds back matching events from now on.
-    pub(super) fn hold(&self, which: fn(&Event) -> bool) {
-        self.state().holds = Some(which);
+    pub(super) fn hold(&self, predicate: fn(&Event) -> bool) {
+        self.state().should_hold = Some(predicate);
     }
 
     pub(super) fn release(&self) {
         let mut state = self.state();
-        state.holds = None;
+        state.should_hold = None;
         for event in mem::take(&mut state.held) {
             state.handle(event);
         }
@@ -120,7 +120,7 @@ impl Names {
         let mut state = self.state();
         state.unsettled.push(transaction);
         let transactions = Vec::new();
-        state.say(Request::FoundPrepared { transactions });
+        state.submit(Request::FoundPrepared { transactions });
     }
 }
 
@@ -131,7 +131,10 @@ impl Resource for Names {
 
     fn tell(&mut self, event: Event) {
         let mut state = self.state();
-        if state.holds.is_some_and(|holds| holds(&event)) {
+        if state
+            .should_hold
+            .is_some_and(|should_hold| should_hold(&event))
+        {
             state.held.push(event);
         } else {
             state.handle(event);
@@ -139,11 +142,11 @@ impl Resource for Names {
     }
 
     fn is_waiting(&self) -> bool {
-        !self.state().says.is_empty()
+        !self.state().requests.is_empty()
     }
 
     fn take(&mut self, requests: &mut Vec<Request>) {
-        requests.append(&mut self.state().says);
+        requests.append(&mut self.state().requests);
     }
 
     fn unsettled(&self) -> Vec<Transaction> {
@@ -153,7 +156,7 @@ impl Resource for Names {
     fn settle(&mut self, transaction: Transaction, _: Outcome) -> bool {
         let unsettled = &mut self.state().unsettled;
         let before = unsettled.len();
-        unsettled.retain(|listed| *listed != transaction);
+        unsettled.retain(|other| *other != transaction);
         unsettled.len() < before
     }
 }
@@ -196,9 +199,9 @@ impl Nodes {
     }
 
     /// Waits until a node's counters satisfy the condition.
-    async fn counts(&self, node: NodeId, what: &str, is_so: impl Fn(&Counts) -> bool) {
+    async fn counts(&self, node: NodeId, description: &str, is_so: impl Fn(&Counts) -> bool) {
         let running = &self.running[&node];
-        until(what, || is_so(&running.counts())).await;
+        until(description, || is_so(&running.counts())).await;
     }
 }
 
@@ -229,15 +232,18 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
     let outcome = transactions.outcome(transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
 
-    let stranger = NodeId(9);
-    let not_a_member = transactions.commit([(stranger, "food")]).await;
+    let non_member = NodeId(9);
+    let not_a_member = transactions.commit([(non_member, "food")]).await;
     assert_eq!(not_a_member, Err(TransactionError::Participants));
-    let elsewhere = client.transactions(ONE).commit(work("food")).await;
+    let at_participant = client.transactions(ONE).commit(work("food")).await;
     let refusal = Refusal::NotLeader(Some(COORDINATOR));
-    assert_eq!(elsewhere, Err(TransactionError::Refused(refusal)));
-    let nowhere = client.transactions(stranger).commit(work("food")).await;
-    let unreachable = CallError::UnknownNode(stranger);
-    assert_eq!(nowhere, Err(TransactionError::Unreachable(unreachable)));
+    assert_eq!(at_participant, Err(TransactionError::Refused(refusal)));
+    let at_non_member = client.transactions(non_member).commit(work("food")).await;
+    let unreachable = CallError::UnknownNode(non_member);
+    assert_eq!(
+        at_non_member,
+        Err(TransactionError::Unreachable(unreachable))
+    );
 }
 
 /// The client gives up, but the transaction continues. Its name keeps it from being executed twice.
@@ -261,7 +267,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
     let has_come = || !names.state().held.is_empty();
     until("the first attempt is at its participant", has_come).await;
     names.release();
-    let again = async {
+    let retry = async {
         loop {
             match transactions.commit(work("food")).await {
                 Err(TransactionError::Aborted { reason, .. }) if reason == IN_FLIGHT => {}
@@ -269,7 +275,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
             }
         }
     };
-    match timeout(TIMEOUT, again).await {
+    match timeout(TIMEOUT, retry).await {
         Ok(Err(TransactionError::Aborted { reason, .. })) => assert_eq!(reason, MADE_BEFORE),
         other => panic!("{other:?}"),
     }
@@ -285,14 +291,16 @@ async fn an_outcome_that_is_not_applied_is_counted() {
     names.hold(|event| matches!(event, Event::Commit { .. }));
     let transaction = transactions.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
-    let waits = |counts: &Counts| counts.unconfirmed_ns > 0;
-    nodes.counts(COORDINATOR, "an outcome waits", waits).await;
+    let has_unconfirmed = |counts: &Counts| counts.unconfirmed_ns > 0;
+    nodes
+        .counts(COORDINATOR, "an outcome waits", has_unconfirmed)
+        .await;
 
     names.contradict(transaction);
     let is_listed = |counts: &Counts| counts.unsettled == 1;
     nodes.counts(OTHER, "it is listed", is_listed).await;
-    let listed = transactions.in_doubt(OTHER).await;
-    assert_eq!(listed, Ok(vec![(transaction, Vec::new())]));
+    let in_doubt = transactions.in_doubt(OTHER).await;
+    assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
     let settled = transactions.settle(OTHER, transaction, Outcome::Commit);
     assert_eq!(settled.await, Ok(()));
     let is_settled = |counts: &Counts| counts.unsettled == 0;
@@ -325,8 +333,8 @@ async fn wrong_decision(settles_again: bool) {
     let committing = tokio::spawn(async move { committing.commit(work("rent")).await });
     let prepared = async {
         loop {
-            let listed = transactions.in_doubt(ONE).await;
-            if let [(transaction, _)] = listed.expect("it responds")[..] {
+            let in_doubt = transactions.in_doubt(ONE).await;
+            if let [(transaction, _)] = in_doubt.expect("it responds")[..] {
                 return transaction;
             }
         }
@@ -344,8 +352,8 @@ async fn wrong_decision(settles_again: bool) {
     // Retry, as a client would after a lost response.
     let repeated = transactions.settle(ONE, transaction, Outcome::Commit);
     assert_eq!(repeated.await, Ok(()));
-    let listed = transactions.in_doubt(ONE).await;
-    assert_eq!(listed, Ok(vec![(transaction, Vec::new())]));
+    let in_doubt = transactions.in_doubt(ONE).await;
+    assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
     let seen = match settles_again {
         true => transactions.settle(ONE, transaction, Outcome::Abort).await,
         false => transactions.acknowledge_damage(ONE, transaction).await,

@@ -20,7 +20,7 @@ fn corpus() -> Corpus<TwoPhase, CommitWords> {
 /// holds the locks again.
 #[test]
 fn an_outcome_that_a_crash_has_taken_back_counts_for_nothing() {
-    let begins = "nodes 3 presumption=commit
+    let prelude = "nodes 3 presumption=commit
         deliver all
         begin a T b c
         deliver a->b Prepare
@@ -36,9 +36,9 @@ fn an_outcome_that_a_crash_has_taken_back_counts_for_nothing() {
         expect locked b T";
     let play = |text: &str| play_with::<TwoPhase, CommitWords>(text, &Options::set);
     let last = "expect outcome T commit at b";
-    let error = play(&format!("{begins}\n{last}")).expect_err("it is in doubt");
+    let error = play(&format!("{prelude}\n{last}")).expect_err("it is in doubt");
     assert_eq!(error.text, last, "{}", error.reason);
-    play(&format!("{begins}\nheal\nuntil converged\n{last}")).expect("it asks");
+    play(&format!("{prelude}\nheal\nuntil converged\n{last}")).expect("it asks");
 }
 
 /// The coordinator aborts while the link is cut, and has no reason to send anything when it is back. The next inquiries were up
@@ -105,17 +105,17 @@ fn a_commit_that_a_restart_does_not_redeliver_is_lost() {
         words.told(a, &Event::Started { token, transaction });
         let redo = Bytes::new();
         words.told(b, &Event::Commit { transaction, redo });
-        let holds = |words: &W| {
+        let has_committed = |words: &W| {
             let expected = words.expect(&["outcome", "T", "commit", "at", "b"]);
             expected.expect("it is an expectation").is_ok()
         };
         words.crashed(b);
-        assert!(holds(&words), "it has not started yet");
+        assert!(has_committed(&words), "it has not started yet");
         words.restarted(b);
-        assert!(!holds(&words), "it was told nothing");
+        assert!(!has_committed(&words), "it was told nothing");
         let state = Bytes::new();
         words.told(b, &Event::Restore { state });
-        assert!(holds(&words), "the checkpoint may hold it");
+        assert!(has_committed(&words), "the checkpoint may hold it");
     }
     check::<CommitWords>();
 }

@@ -43,10 +43,10 @@ mod planted {
                 options.fault = Some(fault);
                 options.presumption = presumption.unwrap_or(options.presumption);
             };
-            let found = first_violation::<TwoPhase>(0..seeds, &Settings::default(), &plant);
-            println!("{fault:?}: {found:?}");
+            let violation = first_violation::<TwoPhase>(0..seeds, &Settings::default(), &plant);
+            println!("{fault:?}: {violation:?}");
             assert!(
-                found.is_some() || seeds == 0,
+                violation.is_some() || seeds == 0,
                 "{fault:?} survived {seeds} seeds"
             );
         }

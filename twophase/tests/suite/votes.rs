@@ -1,6 +1,6 @@
 //! Votes on which other nodes relied, and votes that were lost.
 
-use crate::presumptions::{Cluster, cluster, each};
+use crate::presumptions::{Cluster, cluster, options_for};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Input, NodeId, Protocol as _, Token,
@@ -13,32 +13,32 @@ use twophase::{Ballot, Message, Options, Presumption, Timer};
 /// Node 3 votes no and its vote is lost, or it has not voted. Node 2 asks it for the outcome, and
 /// aborts. After a restart node 3 is asked to vote again.
 fn relies_on_a_no(refuses: bool, rewrites: bool) {
-    let mut c = cluster(3, &Options::default());
+    let mut cluster = cluster(3, &Options::default());
     if refuses {
-        c.refusing = vec![3];
+        cluster.refusing = vec![3];
     } else {
-        c.silent = vec![3];
+        cluster.silent = vec![3];
     }
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    c.deliver_to(3);
-    c.network.retain(|(from, ..)| *from == 2);
-    c.deliver_to(1);
-    c.expire(2, Timer::Outcome(first(1)));
-    c.expire(2, Timer::Outcome(first(1)));
-    c.network.retain(|(_, to, _)| *to == 3);
-    c.deliver_to(3);
-    c.deliver_to(2);
-    assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
+    cluster.begin(1, &[2, 3]);
+    cluster.deliver_to(2);
+    cluster.deliver_to(3);
+    cluster.network.retain(|(from, ..)| *from == 2);
+    cluster.deliver_to(1);
+    cluster.expire(2, Timer::Outcome(first(1)));
+    cluster.expire(2, Timer::Outcome(first(1)));
+    cluster.network.retain(|(_, to, _)| *to == 3);
+    cluster.deliver_to(3);
+    cluster.deliver_to(2);
+    assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
     if rewrites {
-        let last = c.node(3).last();
-        c.input(3, Input::Reclaim(last.next()));
+        let last = cluster.node(3).last();
+        cluster.input(3, Input::Reclaim(last.next()));
     }
-    (c.refusing, c.silent) = (Vec::new(), Vec::new());
-    c.crash(3);
-    c.settle();
+    (cluster.refusing, cluster.silent) = (Vec::new(), Vec::new());
+    cluster.crash(3);
+    cluster.settle();
     assert_eq!(
-        c.answer(1).map(|(outcome, _)| outcome),
+        cluster.answer(1).map(|(outcome, _)| outcome),
         Some(Outcome::Abort)
     );
 }
@@ -60,19 +60,19 @@ fn a_no_that_another_participant_relied_on_survives_log_compaction() {
 #[test]
 fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
     for is_late in [false, true] {
-        let mut c = cluster(2, &Options::default());
-        c.silent = vec![2];
-        c.begin(1, &[2]);
+        let mut cluster = cluster(2, &Options::default());
+        cluster.silent = vec![2];
+        cluster.begin(1, &[2]);
         if !is_late {
-            c.settle();
+            cluster.settle();
         }
-        c.crash(1);
+        cluster.crash(1);
         // The greeting of the new incarnation overtakes the work.
-        c.network.reverse();
-        c.settle();
+        cluster.network.reverse();
+        cluster.settle();
         let (transaction, vote) = (first(1), Vote::Yes { redo: Bytes::new() });
-        c.ask(2, Request::Vote { transaction, vote });
-        let outcome = c.outcome(2, transaction);
+        cluster.ask(2, Request::Vote { transaction, vote });
+        let outcome = cluster.outcome(2, transaction);
         assert_ne!(outcome, Some(Outcome::Commit), "late: {is_late}");
     }
 }
@@ -81,72 +81,75 @@ fn a_transaction_that_its_coordinator_forgot_is_not_committed_later() {
 /// incarnation would be aborted.
 #[test]
 fn a_restarted_participant_is_not_taken_for_its_former_incarnation() {
-    let mut c = cluster(3, &Options::default());
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    c.input(1, Input::Unreachable(NodeId(2)));
-    c.begin(2, &[2]);
-    c.network.clear();
-    c.crash(2);
-    c.settle();
-    assert_eq!(c.answer(2), Some((Outcome::Commit, AbortReason::None)));
+    let mut cluster = cluster(3, &Options::default());
+    cluster.begin(1, &[2, 3]);
+    cluster.deliver_to(2);
+    cluster.input(1, Input::Unreachable(NodeId(2)));
+    cluster.begin(2, &[2]);
+    cluster.network.clear();
+    cluster.crash(2);
+    cluster.settle();
+    assert_eq!(
+        cluster.answer(2),
+        Some((Outcome::Commit, AbortReason::None))
+    );
 }
 
 /// Node 2 was partitioned when the transaction aborted, and the abort is not resent. Its rows stay
 /// locked against the next transaction.
 #[test]
 fn a_participant_asks_again_as_soon_as_its_coordinator_greets_it() {
-    let mut c = cluster(3, &Options::default());
-    c.refusing = vec![3];
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    c.settle_without(&[2]);
+    let mut cluster = cluster(3, &Options::default());
+    cluster.refusing = vec![3];
+    cluster.begin(1, &[2, 3]);
+    cluster.deliver_to(2);
+    cluster.settle_without(&[2]);
     for _ in 0..4 {
-        c.expire(2, Timer::Outcome(first(1)));
-        c.settle_without(&[2]);
+        cluster.expire(2, Timer::Outcome(first(1)));
+        cluster.settle_without(&[2]);
     }
-    assert_eq!(c.outcome(2, first(1)), None);
-    c.input(1, Input::Unreachable(NodeId(2)));
-    c.begin(2, &[2, 3]);
-    c.settle();
-    assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
+    assert_eq!(cluster.outcome(2, first(1)), None);
+    cluster.input(1, Input::Unreachable(NodeId(2)));
+    cluster.begin(2, &[2, 3]);
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
 /// The coordinator announces its restart at startup, before it is connected, and sends nothing else
 /// until the next transaction.
 #[test]
 fn a_participant_asks_again_as_soon_as_its_coordinator_has_restarted() {
-    let mut c = cluster(3, &Options::default());
-    c.silent = vec![3];
-    c.begin(1, &[2, 3]);
-    c.settle();
+    let mut cluster = cluster(3, &Options::default());
+    cluster.silent = vec![3];
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
     for _ in 0..4 {
-        c.expire(2, Timer::Outcome(first(1)));
-        c.settle_without(&[1, 3]);
+        cluster.expire(2, Timer::Outcome(first(1)));
+        cluster.settle_without(&[1, 3]);
     }
-    c.crash(1);
-    c.network.clear();
-    c.input(2, Input::Unreachable(NodeId(1)));
-    c.settle();
-    assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
+    cluster.crash(1);
+    cluster.network.clear();
+    cluster.input(2, Input::Unreachable(NodeId(1)));
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
 /// Thousands of greetings may come after an outage.
 #[test]
 fn a_participant_asks_again_at_the_first_greeting_after_each_outage() {
-    let mut c = cluster(3, &Options::default());
-    c.silent = vec![3];
-    c.begin(1, &[2, 3]);
-    c.settle();
+    let mut cluster = cluster(3, &Options::default());
+    cluster.silent = vec![3];
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
     for _ in 0..2 {
         for _ in 0..4 {
-            c.expire(2, Timer::Outcome(first(1)));
-            c.settle_without(&[1, 3]);
+            cluster.expire(2, Timer::Outcome(first(1)));
+            cluster.settle_without(&[1, 3]);
         }
         for inquiries in [1, 0, 0] {
             let (from, message) = (NodeId(1), Message::Greet {});
-            c.input(2, Input::Receive { from, message });
-            let sent = c.network.drain(..);
+            cluster.input(2, Input::Receive { from, message });
+            let sent = cluster.network.drain(..);
             let inquires = |message: &Message| matches!(message, Message::Inquire { .. });
             let sent = sent.filter(|(_, _, message)| inquires(message));
             assert_eq!(sent.count(), inquiries);
@@ -162,28 +165,28 @@ fn a_full_participant_sends_no_vote_that_it_would_forget() {
         coordinator: None,
         span_max: 1,
         running_max: 1,
-        ..each(Presumption::Commit)
+        ..options_for(Presumption::Commit)
     };
-    let mut c = cluster(4, &options);
+    let mut cluster = cluster(4, &options);
     for node in [1, 2, 4] {
         let work = [node, 3].map(|n| (NodeId(n), Bytes::new())).to_vec();
         let token = Token(1);
-        c.ask(node, Request::Begin { token, work });
+        cluster.ask(node, Request::Begin { token, work });
     }
-    let again = c.network[2].clone();
+    let duplicate = cluster.network[2].clone();
     (0..3).for_each(|_| {
-        c.deliver_to(3);
+        cluster.deliver_to(3);
     });
-    c.expire(3, Timer::Outcome(first(1)));
-    c.settle();
-    c.network.push(again);
-    c.settle();
-    let late = Transaction {
+    cluster.expire(3, Timer::Outcome(first(1)));
+    cluster.settle();
+    cluster.network.push(duplicate);
+    cluster.settle();
+    let foreign = Transaction {
         coordinator: NodeId(4),
         ..first(1)
     };
-    c.expire(3, Timer::Outcome(late));
-    c.settle();
+    cluster.expire(3, Timer::Outcome(foreign));
+    cluster.settle();
 }
 
 /// A participant of release 0.1.0 votes no because it has restarted or is full, and does not record
@@ -191,27 +194,30 @@ fn a_full_participant_sends_no_vote_that_it_would_forget() {
 #[test]
 fn a_no_that_its_participant_forgets_is_never_presumed_committed() {
     for (reason, boot) in [("restarted", 2), ("busy", 1)] {
-        let mut c = cluster(3, &each(Presumption::Commit));
-        c.begin(1, &[2, 3]);
+        let mut cluster = cluster(3, &options_for(Presumption::Commit));
+        cluster.begin(1, &[2, 3]);
         let (from, transaction) = (NodeId(2), first(1));
         let message = Message::Vote {
             transaction,
             vote: Ballot::No(reason.into()),
             boot: Boot(boot),
         };
-        c.input(1, Input::Receive { from, message });
-        c.settle_without(&[2]);
+        cluster.input(1, Input::Receive { from, message });
+        cluster.settle_without(&[2]);
         let message = Message::Inquire {
             transaction,
             presumption: Presumption::Commit,
             boot: Boot(1),
         };
-        c.input(1, Input::Receive { from, message });
-        let answers = c.network.iter().filter_map(|(.., message)| match message {
-            Message::Decision { outcome, .. } => Some(*outcome),
-            _ => None,
-        });
-        assert_eq!(answers.collect::<Vec<_>>(), [Outcome::Abort], "{reason}");
+        cluster.input(1, Input::Receive { from, message });
+        let responses = cluster
+            .network
+            .iter()
+            .filter_map(|(.., message)| match message {
+                Message::Decision { outcome, .. } => Some(*outcome),
+                _ => None,
+            });
+        assert_eq!(responses.collect::<Vec<_>>(), [Outcome::Abort], "{reason}");
     }
 }
 
@@ -224,13 +230,13 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
         span_max: 3,
         running_max: 3,
         vote_rounds: 1,
-        ..each(Presumption::Nothing)
+        ..options_for(Presumption::Nothing)
     };
-    let mut c = cluster(4, &options);
-    let begin = |c: &mut Cluster, node| {
+    let mut cluster = cluster(4, &options);
+    let begin = |cluster: &mut Cluster, node| {
         let work = [node, 3].map(|n| (NodeId(n), Bytes::new())).to_vec();
         let token = Token(1);
-        c.ask(node, Request::Begin { token, work });
+        cluster.ask(node, Request::Begin { token, work });
     };
     let aborted = |node| Transaction {
         coordinator: NodeId(node),
@@ -238,21 +244,21 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
     };
     let coordinators = [1, 2, 4];
     for node in coordinators {
-        begin(&mut c, node);
-        c.settle_without(&[3]);
-        c.expire(node, Timer::Votes(aborted(node)));
-        c.settle_without(&[3]);
+        begin(&mut cluster, node);
+        cluster.settle_without(&[3]);
+        cluster.expire(node, Timer::Votes(aborted(node)));
+        cluster.settle_without(&[3]);
     }
     for node in coordinators {
-        begin(&mut c, node);
-        begin(&mut c, node);
-        c.settle();
+        begin(&mut cluster, node);
+        begin(&mut cluster, node);
+        cluster.settle();
     }
-    assert_eq!(c.node(3).protocol.status().parts, 6);
+    assert_eq!(cluster.node(3).protocol.status().parts, 6);
     for node in coordinators {
-        c.expire(node, Timer::Acknowledgements(aborted(node)));
-        c.settle();
-        assert_eq!(c.node(node).protocol.status().live, 0, "node {node}");
+        cluster.expire(node, Timer::Acknowledgements(aborted(node)));
+        cluster.settle();
+        assert_eq!(cluster.node(node).protocol.status().live, 0, "node {node}");
     }
 }
 
@@ -260,29 +266,29 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
 /// wait for its locks have to wait for the next inquiry.
 #[test]
 fn a_coordinator_that_is_back_ends_doubts_immediately() {
-    let mut c = cluster(3, &Options::default());
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    c.network.clear();
-    c.crash(1);
-    c.settle();
-    assert_eq!(c.outcome(2, first(1)), Some(Outcome::Abort));
+    let mut cluster = cluster(3, &Options::default());
+    cluster.begin(1, &[2, 3]);
+    cluster.deliver_to(2);
+    cluster.network.clear();
+    cluster.crash(1);
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, first(1)), Some(Outcome::Abort));
 }
 
 /// An inquiry does not identify the sender's incarnation.
 #[test]
 fn a_participant_that_inquired_is_not_taken_for_an_older_one() {
-    let mut c = cluster(3, &Options::default());
-    c.silent = vec![3];
-    c.begin(1, &[2, 3]);
-    c.settle();
-    c.input(1, Input::Unreachable(NodeId(2)));
-    c.expire(2, Timer::Outcome(first(1)));
-    c.settle();
-    c.begin(2, &[2]);
-    c.settle();
+    let mut cluster = cluster(3, &Options::default());
+    cluster.silent = vec![3];
+    cluster.begin(1, &[2, 3]);
+    cluster.settle();
+    cluster.input(1, Input::Unreachable(NodeId(2)));
+    cluster.expire(2, Timer::Outcome(first(1)));
+    cluster.settle();
+    cluster.begin(2, &[2]);
+    cluster.settle();
     assert_eq!(
-        c.answer(2).map(|(outcome, _)| outcome),
+        cluster.answer(2).map(|(outcome, _)| outcome),
         Some(Outcome::Commit)
     );
 }
@@ -294,15 +300,15 @@ fn a_timeout_names_the_node_that_is_silent() {
         vote_rounds: 2,
         ..Options::default()
     };
-    let mut c = cluster(3, &options);
-    c.silent = vec![2];
-    c.begin(1, &[2, 3]);
+    let mut cluster = cluster(3, &options);
+    cluster.silent = vec![2];
+    cluster.begin(1, &[2, 3]);
     for _ in 0..2 {
-        c.settle_without(&[3]);
-        c.expire(1, Timer::Votes(first(1)));
+        cluster.settle_without(&[3]);
+        cluster.expire(1, Timer::Votes(first(1)));
     }
     let reason = AbortReason::Timeout { node: NodeId(3) };
-    assert_eq!(c.answer(1), Some((Outcome::Abort, reason)));
+    assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
 }
 
 #[test]
@@ -312,13 +318,16 @@ fn timeouts_may_have_their_maximum_values() {
         inquire: Duration::MAX,
         ..Options::default()
     };
-    let mut c = cluster(3, &options);
-    c.begin(1, &[2, 3]);
-    c.deliver_to(2);
-    c.expire(2, Timer::Outcome(first(1)));
-    c.crash(2);
-    c.settle();
-    assert_eq!(c.answer(1), Some((Outcome::Commit, AbortReason::None)));
+    let mut cluster = cluster(3, &options);
+    cluster.begin(1, &[2, 3]);
+    cluster.deliver_to(2);
+    cluster.expire(2, Timer::Outcome(first(1)));
+    cluster.crash(2);
+    cluster.settle();
+    assert_eq!(
+        cluster.answer(1),
+        Some((Outcome::Commit, AbortReason::None))
+    );
 }
 
 /// A resource's vote may contain the work that its client sent.
@@ -326,15 +335,15 @@ fn timeouts_may_have_their_maximum_values() {
 fn no_client_makes_a_yes_look_like_a_read_only_vote() {
     // The only participant decides by itself.
     for participants in [&[2, 3][..], &[3]] {
-        let mut c = cluster(3, &Options::default());
-        c.silent = vec![3];
-        c.begin(1, participants);
-        c.settle();
+        let mut cluster = cluster(3, &Options::default());
+        cluster.silent = vec![3];
+        cluster.begin(1, participants);
+        cluster.settle();
         let transaction = first(1);
         let redo = Bytes::from_static(b"\0voted read-only: nothing to redo\0");
         let vote = Vote::Yes { redo };
-        c.ask(3, Request::Vote { transaction, vote });
-        c.settle();
-        assert_eq!(c.outcome(3, transaction), Some(Outcome::Commit));
+        cluster.ask(3, Request::Vote { transaction, vote });
+        cluster.settle();
+        assert_eq!(cluster.outcome(3, transaction), Some(Outcome::Commit));
     }
 }

@@ -180,10 +180,10 @@ impl Resource for Bank {
             let reason = Bytes::from_static(refusal::MALFORMED);
             return votes.push((transaction, Vote::No { reason }));
         };
-        let (age, wanted) = (work.age, accounts(&work));
+        let (age, needed_accounts) = (work.age, accounts(&work));
         self.prepared.insert(transaction, work);
         self.locks
-            .acquire(transaction, age, wanted, &mut self.verdicts);
+            .acquire(transaction, age, needed_accounts, &mut self.verdicts);
         self.settle(votes);
     }
 
@@ -202,11 +202,11 @@ impl Resource for Bank {
             && self.applied.insert(transaction)
         {
             for update in &work.updates {
-                let held = self.changed.get_or_insert_with(update.account, || 0);
+                let net_change = self.changed.get_or_insert_with(update.account, || 0);
                 // Saturates only for work that was prepared by a version that did not reject
                 // overflows.
-                *held = held.saturating_add(update.delta);
-                if *held == 0 {
+                *net_change = net_change.saturating_add(update.delta);
+                if *net_change == 0 {
                     self.changed.remove(&update.account);
                 }
             }

@@ -24,12 +24,12 @@ const SINGLE_PART_KEYS_MAX: usize = 256;
 /// A partition, and whether a snapshot may share it. An unshared partition needs no check of a
 /// reference count, which would be an atomic operation on memory that is rarely cached.
 #[derive(Clone)]
-enum Held {
+enum PartSlot {
     Owned(Part),
     Shared(Arc<Part>),
 }
 
-impl Held {
+impl PartSlot {
     #[inline]
     fn part(&self) -> &Part {
         match self {
@@ -116,21 +116,24 @@ impl fmt::Debug for Part {
 #[derive(Clone)]
 pub struct KeyValue {
     /// In a `RefCell` because taking a snapshot changes the representation, though not the value.
-    parts: RefCell<Vec<Held>>,
+    parts: RefCell<Vec<PartSlot>>,
 }
 
 impl Default for KeyValue {
     fn default() -> Self {
         Self {
-            parts: RefCell::new(vec![Held::Owned(Part::default())]),
+            parts: RefCell::new(vec![PartSlot::Owned(Part::default())]),
         }
     }
 }
 
 impl PartialEq for KeyValue {
     fn eq(&self, other: &Self) -> bool {
-        let (own, others) = (self.parts.borrow(), other.parts.borrow());
-        own.iter().map(Held::part).eq(others.iter().map(Held::part))
+        let (own_parts, others) = (self.parts.borrow(), other.parts.borrow());
+        own_parts
+            .iter()
+            .map(PartSlot::part)
+            .eq(others.iter().map(PartSlot::part))
     }
 }
 
@@ -140,7 +143,7 @@ impl fmt::Debug for KeyValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = self.parts.borrow();
         f.debug_list()
-            .entries(parts.iter().map(Held::part))
+            .entries(parts.iter().map(PartSlot::part))
             .finish()
     }
 }
@@ -154,17 +157,17 @@ fn hash(key: &[u8]) -> u64 {
 
 /// The partition for `hash`. Uses different bits than the partition's own hash table.
 #[inline]
-const fn place(hash: u64, parts: usize) -> usize {
+const fn part_index(hash: u64, parts: usize) -> usize {
     (hash >> 12) as usize & (parts - 1)
 }
 
-/// Distributes the entries of `whole` over [`PARTS`] partitions.
+/// Distributes the entries of `only_part` over [`PARTS`] partitions.
 #[cold]
-fn split(whole: Part) -> Vec<Held> {
-    let mut parts = vec![Held::Owned(Part::default()); PARTS];
-    for entry in whole.0.into_unordered() {
+fn split(only_part: Part) -> Vec<PartSlot> {
+    let mut parts = vec![PartSlot::Owned(Part::default()); PARTS];
+    for entry in only_part.0.into_unordered() {
         let hash = entry.key_hash();
-        let Part(part) = parts[place(hash, PARTS)].part_mut();
+        let Part(part) = parts[part_index(hash, PARTS)].part_mut();
         part.insert_unique(hash, entry);
     }
     parts
@@ -173,10 +176,10 @@ fn split(whole: Part) -> Vec<Held> {
 impl KeyValue {
     /// Calls `f` with the entry of a key, if there is one.
     #[inline]
-    fn known<T>(&self, key: &[u8], f: impl FnOnce(Option<&Entry>) -> T) -> T {
+    fn with_entry<T>(&self, key: &[u8], f: impl FnOnce(Option<&Entry>) -> T) -> T {
         let hash = hash(key);
         let parts = self.parts.borrow();
-        f(parts[place(hash, parts.len())].part().find(hash, key))
+        f(parts[part_index(hash, parts.len())].part().find(hash, key))
     }
 
     #[inline]
@@ -184,14 +187,14 @@ impl KeyValue {
         let hash = hash(key);
         let parts = self.parts.get_mut();
         // Split based on the number of keys alone, so that equal stores have equal partitions.
-        if let [whole] = &mut parts[..]
-            && whole.part().0.len() == SINGLE_PART_KEYS_MAX
-            && whole.part().find(hash, key).is_none()
+        if let [only_part] = &mut parts[..]
+            && only_part.part().0.len() == SINGLE_PART_KEYS_MAX
+            && only_part.part().find(hash, key).is_none()
         {
-            *parts = split(core::mem::take(whole.part_mut()));
+            *parts = split(core::mem::take(only_part.part_mut()));
         }
-        let place = place(hash, parts.len());
-        parts[place].part_mut().entry(hash, key)
+        let part_index = part_index(hash, parts.len());
+        parts[part_index].part_mut().entry(hash, key)
     }
 
     #[inline]
@@ -205,8 +208,8 @@ impl KeyValue {
     }
 
     fn get(&self, index: Index, key: &Bytes) -> Outcome {
-        self.known(key, |known| {
-            let (version, value) = known.map_or((Version::ZERO, &[][..]), |entry| {
+        self.with_entry(key, |stored| {
+            let (version, value) = stored.map_or((Version::ZERO, &[][..]), |entry| {
                 (entry.version, entry.value())
             });
             Outcome::Value {
@@ -231,8 +234,8 @@ impl KeyValue {
                 expected,
                 value,
             }) => {
-                let newest = self.known(&key, |known| {
-                    known.map_or(Version::ZERO, |entry| entry.version)
+                let newest = self.with_entry(&key, |stored| {
+                    stored.map_or(Version::ZERO, |entry| entry.version)
                 });
                 Some(if newest == expected {
                     self.write(index, &key, &value)
@@ -294,10 +297,10 @@ impl StateMachine for KeyValue {
     /// Shares the data instead of copying it, except for the short values of a store with few keys.
     fn snapshot(&self) -> Frozen {
         let mut parts = self.parts.borrow_mut();
-        let share = |parts: &mut [Held]| parts.iter_mut().map(Held::share).collect();
+        let share = |parts: &mut [PartSlot]| parts.iter_mut().map(PartSlot::share).collect();
         let shared: Vec<_> = match &parts[..] {
             // A chunk holds at least one whole partition, and even a few values may be large.
-            [whole] => share(&mut split(whole.part().clone())),
+            [only_part] => share(&mut split(only_part.part().clone())),
             _ => share(&mut parts),
         };
         Frozen(shared.into_iter())
@@ -361,7 +364,7 @@ impl Iterator for Frozen {
 mod tests {
     use super::*;
 
-    const LONG: usize = 4 << 10;
+    const LARGE_BYTES: usize = 4 << 10;
 
     fn put(machine: &mut KeyValue, index: u64, key: u64, value: &[u8]) {
         let command = encode(&Operation::Put {
@@ -396,7 +399,7 @@ mod tests {
     fn a_small_store_has_one_part_and_loses_nothing_when_it_grows() {
         let mut machine = KeyValue::default();
         for keys in 1..=SINGLE_PART_KEYS_MAX as u64 + 2 {
-            put(&mut machine, 2 * keys, keys, &[7; LONG]);
+            put(&mut machine, 2 * keys, keys, &[7; LARGE_BYTES]);
             put(&mut machine, 2 * keys + 1, 1, b"known");
             let parts = if keys <= SINGLE_PART_KEYS_MAX as u64 {
                 1
@@ -409,8 +412,9 @@ mod tests {
                 let mut restored = KeyValue::default();
                 restored.restore(machine.snapshot()).expect("it is whole");
                 assert!(restored == machine, "{keys} keys");
-                let has = |key: u64| restored.known(&key.to_le_bytes(), |entry| entry.is_some());
-                assert!((1..=keys).all(has), "{keys} keys");
+                let has_key =
+                    |key: u64| restored.with_entry(&key.to_le_bytes(), |entry| entry.is_some());
+                assert!((1..=keys).all(has_key), "{keys} keys");
             }
         }
     }
@@ -427,8 +431,7 @@ mod tests {
             put(&mut machine, 20_001 + index, 3, b"again and again");
         }
         let shared = |machine: &KeyValue| {
-            let is_shared =
-                |held: &&Held| matches!(held, Held::Shared(part) if Arc::strong_count(part) > 1);
+            let is_shared = |slot: &&PartSlot| matches!(slot, PartSlot::Shared(part) if Arc::strong_count(part) > 1);
             machine.parts.borrow().iter().filter(is_shared).count()
         };
         assert_eq!(shared(&machine), PARTS - 1);
@@ -440,18 +443,18 @@ mod tests {
     #[test]
     fn a_long_value_is_shared_with_a_frozen_state_until_it_is_written() {
         let mut machine = KeyValue::default();
-        let long = [7; 2 * LONG];
-        put(&mut machine, 1, 1, &long);
+        let large_value = [7; 2 * LARGE_BYTES];
+        put(&mut machine, 1, 1, &large_value);
         let before = machine.clone();
         let frozen = machine.snapshot();
-        put(&mut machine, 2, 1, &[8; 3 * LONG]);
+        put(&mut machine, 2, 1, &[8; 3 * LARGE_BYTES]);
         let mut restored = KeyValue::default();
         restored.restore(frozen).expect("it is whole");
         assert_eq!(restored, before);
         let key = 1u64.to_le_bytes();
-        for value in [&long[..], &[9; LONG], b"short", &long] {
+        for value in [&large_value[..], &[9; LARGE_BYTES], b"short", &large_value] {
             put(&mut machine, 3, 1, value);
-            assert!(machine.known(&key, |entry| {
+            assert!(machine.with_entry(&key, |entry| {
                 entry.is_some_and(|entry| entry.value() == value)
             }));
         }
@@ -464,10 +467,10 @@ mod tests {
             let mut sizes = vec![0; PARTS];
             for number in 0..100_000_u32 {
                 let text = alloc::format!("{name}{number}");
-                sizes[place(hash(text.as_bytes()), PARTS)] += 1;
+                sizes[part_index(hash(text.as_bytes()), PARTS)] += 1;
             }
-            let most = sizes.iter().max().copied().unwrap_or(0);
-            assert!(most < 3 * 100_000 / PARTS, "{name}: {most}");
+            let largest = sizes.iter().max().copied().unwrap_or(0);
+            assert!(largest < 3 * 100_000 / PARTS, "{name}: {largest}");
         }
     }
 }

@@ -157,13 +157,13 @@ enum Effect<'a> {
     Write {
         value: &'a Bytes,
         expected: Option<u64>,
-        done: Option<Done>,
+        done: Option<WriteResult>,
     },
 }
 
 /// The version and position in a write's response.
 #[derive(Clone, Copy)]
-struct Done {
+struct WriteResult {
     version: u64,
     position: u64,
 }
@@ -316,7 +316,7 @@ fn write<'a>(
 ) -> Result<Effect<'a>, String> {
     let done = match outcome {
         None => None,
-        Some(kv::Outcome::Written { position, version }) => Some(Done {
+        Some(kv::Outcome::Written { position, version }) => Some(WriteResult {
             version: version.0,
             position: *position,
         }),

@@ -1,7 +1,7 @@
 //! Exhaustive search over all orders, with memoization of visited states \[WingGong93\] \[Lowe17\].
 //! Slow, but easy to verify.
 
-use super::{Done, Effect, Op, UNKNOWN};
+use super::{Effect, Op, UNKNOWN, WriteResult};
 use crate::Time;
 use alloc::{string::String, vec, vec::Vec};
 use bytes::Bytes;
@@ -114,7 +114,7 @@ impl<'a> Register<'a> {
         Some(())
     }
 
-    fn write(&mut self, done: Option<Done>) -> Option<()> {
+    fn write(&mut self, done: Option<WriteResult>) -> Option<()> {
         let (version, position) = (self.version + 1, self.position + 1);
         match done {
             None => (self.version, self.exact, self.position) = (version, false, position),

@@ -19,7 +19,7 @@
 //! write is used. A blind write that could explain an earlier version could also explain a later
 //! one, so assigning writes greedily in version order is never wrong.
 
-use super::{Done, Effect, Op, UNKNOWN};
+use super::{Effect, Op, UNKNOWN, WriteResult};
 use crate::Time;
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use bytes::Bytes;
@@ -220,7 +220,7 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
 fn position(op: &Op<'_>) -> Option<u64> {
     match op.effect {
         Effect::Read { position, .. } => Some(position),
-        Effect::Write { done, .. } => done.map(|Done { position, .. }| position),
+        Effect::Write { done, .. } => done.map(|WriteResult { position, .. }| position),
     }
 }
 

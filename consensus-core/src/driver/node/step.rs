@@ -88,7 +88,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         (self.now, self.is_stopped) = (now, true);
         let mut inputs = mem::take(&mut self.inputs);
         let mut has_new_peer = false;
-        hot_vec::each(&mut inputs, |input| {
+        hot_vec::drain_each(&mut inputs, |input| {
             self.handle_queued(input, &mut has_new_peer)
         });
         self.inputs = inputs;
@@ -285,7 +285,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[inline]
     fn buffer_records(&mut self) {
-        hot_vec::each(&mut self.stepper.effects.records, |record| {
+        hot_vec::drain_each(&mut self.stepper.effects.records, |record| {
             self.journal.push_record(&record)
         });
         debug_assert_eq!(self.journal.last_lsn(), self.stepper.effects.last);
@@ -293,7 +293,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[inline]
     fn update_timers(&mut self) {
-        hot_vec::each(
+        hot_vec::drain_each(
             &mut self.stepper.effects.timers,
             |(timer, delay)| match delay {
                 Some(range) => self

@@ -68,7 +68,7 @@ pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
     stopped: Notify,
     /// The error with which the service stopped on its own, if known.
     pub(in crate::runtime) broken: Mutex<Option<NodeError>>,
-    pub(in crate::runtime) ended: AtomicBool,
+    pub(in crate::runtime) has_ended: AtomicBool,
     pub(in crate::runtime) pump: Arc<EventCount>,
     pub(in crate::runtime) service: Arc<EventCount>,
 }
@@ -104,7 +104,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             stopping: AtomicBool::new(false),
             stopped: Notify::new(),
             broken: Mutex::new(None),
-            ended: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
             pump,
             service,
         }
@@ -112,7 +112,7 @@ impl<A: Algorithm> ServiceChannel<A> {
 
     /// For the pump: queues events for the service, and wakes it unless all of them can wait.
     /// `log_bytes` is the total that the node has written so far.
-    pub(in crate::runtime) fn tell(
+    pub(in crate::runtime) fn queue_events(
         &self,
         now: Time,
         log_bytes: u64,
@@ -451,7 +451,7 @@ fn apply<A: Algorithm>(
     runner.handle_calls(now);
     runner.wake(now);
     channel.request(runner.requests());
-    runner.answer();
+    runner.deliver_responses();
     channel.open.store(runner.open_calls(), SeqCst);
     channel.working.store(0, SeqCst);
     if let Some(since) = since {
@@ -473,7 +473,7 @@ struct ExitGuard<'a, A: Algorithm>(&'a ServiceChannel<A>);
 
 impl<A: Algorithm> Drop for ExitGuard<'_, A> {
     fn drop(&mut self) {
-        self.0.ended.store(true, SeqCst);
+        self.0.has_ended.store(true, SeqCst);
         self.0.open.store(0, SeqCst);
         self.0.pump.notify();
     }

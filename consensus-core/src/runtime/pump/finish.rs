@@ -90,7 +90,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 // The periodic check of a quiesced group is not a timeout, so neither the links nor
                 // an operator's settings scale it.
                 _ if range == rest::CHECK => drawn,
-                true => self.timeout_scaler.of(drawn),
+                true => self.timeout_scaler.scale_timeout(drawn),
                 false => self.timeout_scaler.of_period(drawn),
             };
             self.timers.set(timer, now + wait);
@@ -137,14 +137,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     fn deliver_events(&mut self, now: Time) -> bool {
         let events = &mut self.outbound.events;
         let has_delivered = !events.is_empty();
-        self.told += events.len() as u64;
+        self.events_delivered += events.len() as u64;
         match &mut self.application {
             Application::Together(runner) => {
                 let timed =
                     !events.is_empty() && self.counters.batches.get().is_multiple_of(SAMPLE);
                 let since = timed.then(|| self.clock.now());
                 runner.handle_events(now, events, || false);
-                runner.answer();
+                runner.deliver_responses();
                 self.requests.append(runner.requests());
                 if let Some(since) = since {
                     self.counters.apply_count.add(1);
@@ -153,7 +153,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             }
             Application::Apart(channel, _) => {
                 let limit = self.options.events_waiting;
-                channel.tell(now, self.records.bytes + self.entries.bytes, events, limit);
+                channel.queue_events(now, self.records.bytes + self.entries.bytes, events, limit);
             }
         }
         has_delivered
@@ -163,8 +163,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let counters = &self.counters;
         counters.batches.add(1);
         counters.messages_sent.set(self.outbound.sent);
-        counters.messages_dropped.set(self.taken.dropped);
-        counters.bytes_received.set(self.taken.bytes);
+        counters.messages_dropped.set(self.input.dropped);
+        counters.bytes_received.set(self.input.bytes);
         // A disk that stores nothing reports every batch but never syncs.
         if self.records.disk.keeps() {
             counters.syncs.set(self.records.reports.count());

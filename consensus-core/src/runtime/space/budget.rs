@@ -38,7 +38,7 @@ pub(super) struct Claim {
     /// Bytes that are free again as soon as this group has finished.
     pub(super) temporary: u64,
     /// Bytes that may stay in use until all groups have finished.
-    pub(super) lasting: u64,
+    pub(super) permanent: u64,
 }
 
 /// The state of the disk, given the claims of all groups.
@@ -100,7 +100,7 @@ impl State {
         if let Some(claim) = self.claims.remove(&group) {
             self.by_temporary.remove(&(claim.temporary, group));
             self.total.temporary -= claim.temporary;
-            self.total.lasting -= claim.lasting;
+            self.total.permanent -= claim.permanent;
         }
     }
 
@@ -109,12 +109,12 @@ impl State {
         self.claims.insert(group, claim);
         self.by_temporary.insert((claim.temporary, group));
         self.total.temporary += claim.temporary;
-        self.total.lasting += claim.lasting;
+        self.total.permanent += claim.permanent;
     }
 
     fn claimed(&self) -> u64 {
         let largest = self.by_temporary.last().map_or(0, |(bytes, _)| *bytes);
-        self.total.lasting + self.total.temporary.min(SNAPSHOTS_AT_ONCE * largest)
+        self.total.permanent + self.total.temporary.min(SNAPSHOTS_AT_ONCE * largest)
     }
 
     /// Begins or continues a pause. Returns for how long no compaction has made progress.
@@ -295,7 +295,7 @@ mod tests {
         advance(MEASUREMENT_TTL).await;
         let claim = Claim {
             temporary: 100,
-            lasting: 5,
+            permanent: 5,
         };
         let balance = budget.update(GroupId(group), Some(claim), LOG, &|| Some(free));
         balance.expect("the free space is known")

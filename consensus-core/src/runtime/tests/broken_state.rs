@@ -10,12 +10,12 @@ use crate::{
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 
 /// Changes half of its state, and panics. Meanwhile an operator asks for a backup.
-struct Half {
+struct PanickingService {
     reports: SnapshotReports,
     is_applying: bool,
 }
 
-impl Service<Toy> for Half {
+impl Service<Toy> for PanickingService {
     fn call(&mut self, _: Time, call: Call, out: &mut Outbox<Toy>) {
         out.requests.push(call.id);
     }
@@ -53,9 +53,9 @@ impl Service<Toy> for Half {
 }
 
 #[derive(Default)]
-struct Keeper(AtomicU32);
+struct CountingStore(AtomicU32);
 
-impl SnapshotKeeper for Keeper {
+impl SnapshotKeeper for CountingStore {
     fn keep(&self, _: Manifest, _: Chunks) {
         self.0.fetch_add(1, SeqCst);
     }
@@ -71,14 +71,17 @@ async fn half_a_command_is_not_kept(placement: Placement) {
         placement,
         ..Options::default()
     };
-    let parts = crate::runtime::parts::<Toy>(1, &Door::default(), &options);
-    let (keeper, reports) = (Arc::new(Keeper::default()), SnapshotReports::default());
-    let service = Half {
+    let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &options);
+    let (store, reports) = (
+        Arc::new(CountingStore::default()),
+        SnapshotReports::default(),
+    );
+    let service = PanickingService {
         reports: reports.clone(),
         is_applying: false,
     };
     let snapshots = Snapshots {
-        keeper: keeper.clone(),
+        keeper: store.clone(),
         reports,
     };
     let parts = parts.into_iter().next().expect("one node");
@@ -94,7 +97,7 @@ async fn half_a_command_is_not_kept(placement: Placement) {
     assert!(matches!(error, NodeError::Apply { .. }), "{error}");
     let text = error.to_string();
     assert!(text.contains("if that is a full or failing disk"), "{text}");
-    assert_eq!(keeper.0.load(SeqCst), 0);
+    assert_eq!(store.0.load(SeqCst), 0);
 }
 
 #[tokio::test(start_paused = true)]

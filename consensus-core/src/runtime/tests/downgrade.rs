@@ -9,12 +9,12 @@ use crate::{
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 struct Database {
-    forbids: bool,
+    forbids_downgrade: bool,
 }
 
 impl Service<Toy> for Database {
     fn forbids_downgrade(&self) -> bool {
-        self.forbids
+        self.forbids_downgrade
     }
 
     fn call(&mut self, _: Time, _: Call, _: &mut Outbox<Toy>) {}
@@ -38,13 +38,15 @@ impl Disk for MarkedDisk {
 #[tokio::test(start_paused = true)]
 async fn the_disk_is_closed_to_the_first_release_only_if_the_service_forbids_downgrade() {
     for forbids in [true, false] {
-        let parts = crate::runtime::parts::<Toy>(1, &Door::default(), &Options::default());
+        let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &Options::default());
         let mut parts = parts.into_iter().next().expect("one node");
         let is_closed = Arc::<AtomicBool>::default();
         parts.disk = Box::new(MarkedDisk(Arc::clone(&is_closed)));
         let node = start_on(
             parts,
-            Box::new(Database { forbids }),
+            Box::new(Database {
+                forbids_downgrade: forbids,
+            }),
             None,
             &Default::default(),
         )

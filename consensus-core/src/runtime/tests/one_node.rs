@@ -11,7 +11,7 @@ struct Manual(Arc<Mutex<(Vec<Append>, usize)>>);
 struct ManualDisk(Manual);
 
 impl Manual {
-    fn taken(&self) -> usize {
+    fn record_count(&self) -> usize {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.0.iter().map(Append::count).sum()
     }
@@ -91,7 +91,7 @@ fn parts(
         node: NodeId(1),
         boot: Boot(1),
         members: Members::new([NodeId(1), NodeId(2), NodeId(3)]).expect("three"),
-        protocol: Door::default(),
+        protocol: Blocker::default(),
         inbox: inbox(&reports, &options),
         options,
         recovered,
@@ -151,7 +151,7 @@ async fn a_held_message_leaves_when_its_record_is_on_disk() {
     let bench = bench(Options::default());
     receive(bench.node.inbox(), Message::Store { number: 7 }).await;
     settle().await;
-    assert_eq!(bench.disk.taken(), 1);
+    assert_eq!(bench.disk.record_count(), 1);
     assert_eq!(bench.sent.take(), vec![], "nothing is on disk yet");
     bench.completion.durable(GroupId(9), Lsn(1));
     settle().await;
@@ -205,9 +205,9 @@ async fn messages_are_sent_before_the_own_disk_is_woken() {
     settle().await;
     let _reply = call(&bench.node, "a");
     carrier.notified().await;
-    assert_eq!((bench.sent.take().len(), bench.disk.taken()), (2, 0));
+    assert_eq!((bench.sent.take().len(), bench.disk.record_count()), (2, 0));
     settle().await;
-    assert_eq!(bench.disk.taken(), 1);
+    assert_eq!(bench.disk.record_count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -238,10 +238,10 @@ async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
     let bench = bench_with_sender_task(&Arc::default(), options);
     let reply = call(&bench.node, "a");
     settle().await;
-    assert_eq!((bench.sent.take().len(), bench.disk.taken()), (2, 1));
+    assert_eq!((bench.sent.take().len(), bench.disk.record_count()), (2, 1));
     receive(bench.node.inbox(), Message::Store { number: 7 }).await;
     settle().await;
-    assert_eq!((bench.sent.take().len(), bench.disk.taken()), (0, 2));
+    assert_eq!((bench.sent.take().len(), bench.disk.record_count()), (0, 2));
     bench.completion.durable(GroupId(0), Lsn(2));
     settle().await;
     assert_eq!(
@@ -285,7 +285,7 @@ async fn calls_of_several_clients_wait_for_each_other_and_those_of_one_alone_do_
     settle().await;
     assert_eq!(bench.disk.batches(), 4, "no caller is waiting");
     call(1).await;
-    assert_eq!((bench.disk.batches(), bench.disk.taken()), (5, 7));
+    assert_eq!((bench.disk.batches(), bench.disk.record_count()), (5, 7));
 }
 
 /// Found by whole-node seeds: the pump spun until the disk had caught up.
@@ -303,11 +303,11 @@ async fn a_commit_delay_that_ends_under_backpressure_does_not_keep_the_node_busy
     let batches = bench.node.counts().batches;
     settle().await;
     assert_eq!(bench.node.counts().batches, batches, "the node sleeps");
-    assert_eq!(bench.disk.taken(), 1);
+    assert_eq!(bench.disk.record_count(), 1);
     bench.disk.set_backlog(0);
     bench.completion.durable(GroupId(0), Lsn(1));
     settle().await;
-    assert_eq!(bench.disk.taken(), 2);
+    assert_eq!(bench.disk.record_count(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -389,7 +389,7 @@ async fn a_full_disk_rejects_calls_until_there_is_room() {
 /// Otherwise no other node could take over, and the group would wait for space on this disk.
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
-    for options in [Options::default(), apart()] {
+    for options in [Options::default(), separate_task_options()] {
         let bench = bench(options);
         // A large backlog of unwritten records.
         bench.disk.set_backlog(1 << 40);
@@ -408,7 +408,7 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
 /// stops.
 #[tokio::test(start_paused = true)]
 async fn an_operators_request_passes_where_calls_are_rejected_as_busy() {
-    for options in [Options::default(), apart()] {
+    for options in [Options::default(), separate_task_options()] {
         let bench = bench(Options {
             calls_queued: 1,
             calls_open: 1,
@@ -447,7 +447,7 @@ async fn a_node_without_a_bound_for_its_disk_takes_everything() {
     bench.disk.set_backlog(1 << 40);
     receive(bench.node.inbox(), Message::Store { number: 7 }).await;
     settle().await;
-    assert_eq!(bench.disk.taken(), 1);
+    assert_eq!(bench.disk.record_count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -473,12 +473,12 @@ async fn a_slow_disk_holds_back_the_log_but_not_urgent_messages() {
         Answer::Done(body("a")),
         "control messages flow"
     );
-    assert_eq!(bench.disk.taken(), 1, "log messages wait");
+    assert_eq!(bench.disk.record_count(), 1, "log messages wait");
     // The disk sends a report whenever it makes progress.
     bench.disk.set_backlog(0);
     bench.completion.full(false);
     settle().await;
-    assert_eq!(bench.disk.taken(), 2);
+    assert_eq!(bench.disk.record_count(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -497,7 +497,7 @@ async fn a_sender_waits_while_the_inbox_is_full() {
     assert!(is_pending.await, "the pump has not run yet");
     second.await;
     settle().await;
-    assert_eq!(bench.disk.taken(), 2);
+    assert_eq!(bench.disk.record_count(), 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,9 +12,9 @@ use std::sync::OnceLock;
 use tokio::sync::watch;
 
 /// Learns its membership and its snapshot in one batch, like a starting node.
-struct Starts;
+struct StartingProtocol;
 
-impl Service<Toy> for Starts {
+impl Service<Toy> for StartingProtocol {
     fn call(&mut self, _: Time, call: Call, out: &mut Outbox<Toy>) {
         out.requests.push(call.id);
     }
@@ -37,9 +37,9 @@ impl Service<Toy> for Starts {
 
 /// Reports whether the transport knew the group when the snapshot was opened.
 #[derive(Default)]
-struct Keeper(OnceLock<watch::Receiver<Option<Arc<Group>>>>);
+struct ObservingStore(OnceLock<watch::Receiver<Option<Arc<Group>>>>);
 
-impl SnapshotKeeper for Keeper {
+impl SnapshotKeeper for ObservingStore {
     fn keep(&self, _: Manifest, _: Chunks) {}
     fn send(&self, _: NodeId, _: Epoch, _: Manifest) {}
     fn open(&self, _: &Manifest) -> Result<Chunks, String> {
@@ -53,21 +53,21 @@ impl SnapshotKeeper for Keeper {
 #[tokio::test(start_paused = true)]
 async fn the_network_knows_the_members_before_a_state_is_restored() {
     let options = Options::default();
-    let parts = crate::runtime::parts::<Toy>(1, &Door::default(), &options);
-    let keeper = Arc::new(Keeper::default());
+    let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &options);
+    let store = Arc::new(ObservingStore::default());
     let snapshots = Snapshots {
-        keeper: keeper.clone(),
+        keeper: store.clone(),
         reports: SnapshotReports::default(),
     };
     let parts = parts.into_iter().next().expect("one node");
     let mut node = start_on(
         parts,
-        Box::new(Starts),
+        Box::new(StartingProtocol),
         Some(snapshots),
         &Default::default(),
     )
     .expect("starts");
-    assert!(keeper.0.set(node.group()).is_ok());
+    assert!(store.0.set(node.group()).is_ok());
     assert_eq!(call(&node, "a").await, Answer::Unknown);
     let error = node.wait().await.expect_err("nothing is restored");
     assert!(error.to_string().contains("known: true"), "{error}");

@@ -26,10 +26,10 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 )]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_that_block_leave_a_thread_to_other_tasks() {
-    let blocker = Door::default();
+    let blocker = Blocker::default();
     let mut nodes = Vec::new();
     for _ in 0..2 {
-        nodes.extend(cluster::<Toy>(1, &blocker, &apart()).expect("starts"));
+        nodes.extend(cluster::<Toy>(1, &blocker, &separate_task_options()).expect("starts"));
     }
     let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked: Vec<_> = nodes.iter().map(|node| call(node, "block")).collect();
@@ -55,7 +55,8 @@ struct BlockingService {
 impl Service<Toy> for BlockingService {
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<Toy>) {
         // The next command has been committed meanwhile.
-        self.channel.tell(now, 0, &mut vec![call.id], usize::MAX);
+        self.channel
+            .queue_events(now, 0, &mut vec![call.id], usize::MAX);
         out.answer(call.id, Answer::Done(call.body));
     }
 
@@ -69,7 +70,7 @@ impl Service<Toy> for BlockingService {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_has_its_response_while_the_next_command_takes_long() {
-    let options = apart();
+    let options = separate_task_options();
     let (wakeups, counters) = (Arc::<EventCount>::default(), Arc::<Counters>::default());
     let handle = Handle::new(
         Arc::clone(&wakeups),
@@ -112,7 +113,7 @@ fn a_service_is_not_woken_for_deferrable_events_unless_its_node_stops_reading() 
     let channel = || ServiceChannel::<Toy>::new(Arc::default(), Arc::default());
     let wakes = |channel: &ServiceChannel<Toy>, log_bytes, event| {
         channel.service.prepare_wait();
-        channel.tell(Time::ZERO, log_bytes, &mut vec![event], limit);
+        channel.queue_events(Time::ZERO, log_bytes, &mut vec![event], limit);
         channel.service.was_notified()
     };
     let small_backlog = channel();

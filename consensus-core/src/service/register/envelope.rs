@@ -57,11 +57,11 @@ codec! {
 
 /// The outcome of a proposal, reconstructed when its proposer did not learn it directly.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fate {
+pub(super) enum ProposalOutcome {
     /// The proposal was chosen.
-    Mine,
+    Won,
     /// Another value was chosen.
-    Anothers,
+    Lost,
     /// Unknown: the newest value's history does not reach back to the proposal.
     Forgotten,
 }
@@ -94,7 +94,7 @@ impl Envelope {
             None if before.is_some() || version == Version::ZERO => (Vec::new(), version),
             None => (Vec::new(), version.next()),
         };
-        earlier.retain(|(_, (by, _))| *by != node);
+        earlier.retain(|(_, (proposer, _))| *proposer != node);
         if earlier.len() > history {
             since = since.max(earlier[history].0.next());
             earlier.truncate(history);
@@ -145,40 +145,45 @@ impl Envelope {
 
     /// Whether `chosen` is the write of `call`. Also compares the value, because some clients use
     /// the same identity for all their calls.
-    pub(super) fn executes(chosen: &Bytes, (call, own): (Identity, &Bytes)) -> bool {
+    pub(super) fn executes(chosen: &Bytes, (call, own_value): (Identity, &Bytes)) -> bool {
         Self::open(chosen).is_some_and(|envelope| {
             let Self::Write { value, .. } = &envelope;
-            envelope.names(call) && value == own
+            envelope.names(call) && value == own_value
         })
     }
 
     /// Determines from `newest`, the value of `version`, whether `call` was chosen for version
-    /// `tried`. If `by` is given, only a proposal of that node counts, because some clients use the
-    /// same identity for all their calls.
-    pub(super) fn fate(
+    /// `tried`. If `proposer` is given, only a proposal of that node counts, because some clients
+    /// use the same identity for all their calls.
+    pub(super) fn proposal_outcome(
         newest: &Bytes,
         version: Version,
         tried: Version,
         call: Identity,
-        by: Option<NodeId>,
-    ) -> Fate {
-        let told = |node: NodeId, identity: Identity| match identity == call
-            && by.is_none_or(|by| by == node)
+        proposer: Option<NodeId>,
+    ) -> ProposalOutcome {
+        let outcome_for = |node: NodeId, identity: Identity| match identity == call
+            && proposer.is_none_or(|proposer| proposer == node)
         {
-            true => Fate::Mine,
-            false => Fate::Anothers,
+            true => ProposalOutcome::Won,
+            false => ProposalOutcome::Lost,
         };
         match Self::open(newest) {
-            Some(Self::Write { node, identity, .. }) if version == tried => told(node, identity),
+            Some(Self::Write { node, identity, .. }) if version == tried => {
+                outcome_for(node, identity)
+            }
             Some(Self::Write { earlier, since, .. }) if version > tried => {
-                match earlier.iter().find(|(at, _)| *at == tried) {
-                    Some((_, (node, identity))) => told(*node, *identity),
-                    None if tried >= since => Fate::Anothers,
-                    None => Fate::Forgotten,
+                match earlier
+                    .iter()
+                    .find(|(earlier_version, _)| *earlier_version == tried)
+                {
+                    Some((_, (node, identity))) => outcome_for(*node, *identity),
+                    None if tried >= since => ProposalOutcome::Lost,
+                    None => ProposalOutcome::Forgotten,
                 }
             }
-            None if version == tried => Fate::Anothers,
-            _ => Fate::Forgotten,
+            None if version == tried => ProposalOutcome::Lost,
+            _ => ProposalOutcome::Forgotten,
         }
     }
 }

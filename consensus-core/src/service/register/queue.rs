@@ -30,9 +30,9 @@ pub(super) enum Kind {
 impl Kind {
     /// The value that it would write.
     pub(super) const fn value(&self) -> &Bytes {
-        static NOTHING: Bytes = Bytes::new();
+        static EMPTY: Bytes = Bytes::new();
         match self {
-            Self::Get => &NOTHING,
+            Self::Get => &EMPTY,
             Self::Put { value } | Self::CompareAndSet { value, .. } => value,
         }
     }

@@ -42,19 +42,19 @@ impl Protocol for Scripted {
 }
 
 /// A service and its last output.
-struct Story {
+struct Fixture {
     now: Time,
     service: RegisterService,
     out: Outbox<Scripted>,
     calls: u64,
 }
 
-fn story(node: u16) -> Story {
-    with(node, Limits::default())
+fn fixture(node: u16) -> Fixture {
+    fixture_with(node, Limits::default())
 }
 
-fn with(node: u16, limits: Limits) -> Story {
-    Story {
+fn fixture_with(node: u16, limits: Limits) -> Fixture {
+    Fixture {
         now: Time::ZERO,
         service: RegisterService::new(NodeId(node), limits),
         out: Outbox::default(),
@@ -79,7 +79,7 @@ fn compare_and_set(expected: u64, value: &'static str) -> Operation {
     }
 }
 
-impl Story {
+impl Fixture {
     fn call(&mut self, operation: &Operation) -> CallId {
         self.calls += 1;
         let id = CallId(self.calls);
@@ -93,7 +93,7 @@ impl Story {
         id
     }
 
-    fn hear(&mut self, event: Event) {
+    fn deliver(&mut self, event: Event) {
         Service::event(&mut self.service, self.now, event, &mut self.out);
     }
 
@@ -121,8 +121,8 @@ impl Story {
         }
     }
 
-    fn found(&mut self, token: Token, version: u64, value: &Bytes) {
-        self.hear(Event::Newest {
+    fn complete_read(&mut self, token: Token, version: u64, value: &Bytes) {
+        self.deliver(Event::Newest {
             token,
             key: KEY,
             version: Version(version),
@@ -131,7 +131,7 @@ impl Story {
     }
 
     fn chosen(&mut self, token: Option<Token>, version: u64, value: &Bytes) {
-        self.hear(Event::Chosen {
+        self.deliver(Event::Chosen {
             token,
             instance: at(version),
             value: value.clone(),
@@ -139,7 +139,7 @@ impl Story {
     }
 
     fn superseded(&mut self, token: Token, version: u64, offered: bool) {
-        self.hear(Event::Superseded {
+        self.deliver(Event::Superseded {
             token,
             instance: at(version),
             by: Version(version + 1),
@@ -148,13 +148,13 @@ impl Story {
     }
 
     /// Takes the only response produced since the last check.
-    fn answer(&mut self) -> (CallId, Answer) {
+    fn take_response(&mut self) -> (CallId, Answer) {
         assert_eq!(self.out.answers.len(), 1, "{:?}", self.out.answers);
         self.out.answers.remove(0)
     }
 
     fn outcome(&mut self) -> Outcome {
-        match self.answer().1 {
+        match self.take_response().1 {
             Answer::Done(body) => crate::Wire::decode(body).unwrap(),
             other => panic!("{other:?}"),
         }
@@ -183,7 +183,7 @@ fn mismatch(version: u64) -> Outcome {
 }
 
 /// The value that another node's service would propose for `version` after `before`.
-fn of(node: u16, version: u64, before: Option<&Bytes>) -> Bytes {
+fn rival_proposal(node: u16, version: u64, before: Option<&Bytes>) -> Bytes {
     let identity = Identity {
         client: ClientId(u128::from(node) << 64),
         sequence: Sequence(version),
@@ -204,7 +204,7 @@ fn of(node: u16, version: u64, before: Option<&Bytes>) -> Bytes {
 
 #[test]
 fn a_put_on_a_new_key_proposes_version_1_and_then_trusts_its_cache() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("x"));
     let (token, version, value) = s.proposal();
     assert_eq!(version, 1);
@@ -216,10 +216,10 @@ fn a_put_on_a_new_key_proposes_version_1_and_then_trusts_its_cache() {
 
 #[test]
 fn a_put_that_loses_a_version_continues_at_the_next() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("x"));
     let (token, ..) = s.proposal();
-    let others = of(2, 1, None);
+    let others = rival_proposal(2, 1, None);
     s.chosen(Some(token), 1, &others);
     let (token, version, value) = s.proposal();
     assert_eq!(version, 2);
@@ -229,15 +229,15 @@ fn a_put_that_loses_a_version_continues_at_the_next() {
 
 #[test]
 fn a_wrong_cache_costs_a_read_and_never_an_outcome() {
-    let mut s = story(1);
-    let (first, newest) = (of(2, 1, None), of(2, 9, None));
+    let mut s = fixture(1);
+    let (first, newest) = (rival_proposal(2, 1, None), rival_proposal(2, 9, None));
     s.chosen(None, 1, &first);
     s.call(&put("x"));
     let (token, version, _) = s.proposal();
     assert_eq!(version, 2);
     s.superseded(token, 2, false);
     let read = s.read();
-    s.found(read, 9, &newest);
+    s.complete_read(read, 9, &newest);
     let (token, version, value) = s.proposal();
     assert_eq!(version, 10);
     s.chosen(Some(token), 10, &value);
@@ -246,54 +246,54 @@ fn a_wrong_cache_costs_a_read_and_never_an_outcome() {
 
 #[test]
 fn a_mismatch_is_decided_by_a_read_and_not_by_the_cache() {
-    let mut s = story(1);
-    s.chosen(None, 3, &of(2, 3, None));
+    let mut s = fixture(1);
+    s.chosen(None, 3, &rival_proposal(2, 3, None));
     s.call(&compare_and_set(1, "x"));
     let read = s.read();
-    s.found(read, 5, &of(2, 5, None));
+    s.complete_read(read, 5, &rival_proposal(2, 5, None));
     assert_eq!(s.outcome(), mismatch(5));
 }
 
 /// A client may pass the maximum version to mean "never".
 #[test]
 fn a_version_beyond_all_others_is_a_mismatch() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&compare_and_set(u64::MAX, "x"));
     let read = s.read();
-    s.found(read, 5, &of(2, 5, None));
+    s.complete_read(read, 5, &rival_proposal(2, 5, None));
     assert_eq!(s.outcome(), mismatch(5));
 }
 
 #[test]
 fn compare_and_set_that_loses_its_version_reads_the_current_value() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&compare_and_set(0, "x"));
     let (token, version, _) = s.proposal();
     assert_eq!(version, 1, "a first version needs no read");
-    s.chosen(Some(token), 1, &of(2, 1, None));
+    s.chosen(Some(token), 1, &rival_proposal(2, 1, None));
     let read = s.read();
-    s.found(read, 4, &of(2, 4, None));
+    s.complete_read(read, 4, &rival_proposal(2, 4, None));
     assert_eq!(s.outcome(), mismatch(4));
 }
 
 /// The value was chosen, but this node only learned that later versions exist.
 #[test]
 fn superseded_write_finds_its_own_id_in_later_versions() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&compare_and_set(0, "x"));
-    let (token, _, mine) = s.proposal();
+    let (token, _, own_value) = s.proposal();
     s.superseded(token, 1, true);
     let read = s.read();
-    let second = of(2, 2, Some(&mine));
-    let third = of(3, 3, Some(&second));
-    s.found(read, 3, &third);
+    let second = rival_proposal(2, 2, Some(&own_value));
+    let third = rival_proposal(3, 3, Some(&second));
+    s.complete_read(read, 3, &third);
     assert_eq!(s.outcome(), written(1));
 }
 
 /// Some clients use the same identity for all their calls.
 #[test]
 fn a_superseded_write_does_not_take_that_of_another_node_for_its_own() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("mine"));
     let (token, ..) = s.proposal();
     s.superseded(token, 1, true);
@@ -303,21 +303,21 @@ fn a_superseded_write_does_not_take_that_of_another_node_for_its_own() {
     };
     let history = Limits::default().history;
     let node = NodeId(2);
-    let anothers = Envelope::after(Version(0), None, node, identity, "other".into(), history);
+    let rival_value = Envelope::after(Version(0), None, node, identity, "other".into(), history);
     let read = s.read();
-    s.found(read, 1, &kv::encode(&anothers));
+    s.complete_read(read, 1, &kv::encode(&rival_value));
     assert_eq!(s.proposal().1, 2);
 }
 
 #[test]
 fn a_superseded_write_that_lost_is_tried_again() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("x"));
     let (token, ..) = s.proposal();
     s.superseded(token, 1, true);
     let read = s.read();
-    let second = of(3, 2, Some(&of(2, 1, None)));
-    s.found(read, 2, &second);
+    let second = rival_proposal(3, 2, Some(&rival_proposal(2, 1, None)));
+    s.complete_read(read, 2, &second);
     let (token, version, value) = s.proposal();
     assert_eq!(version, 3);
     s.chosen(Some(token), 3, &value);
@@ -326,33 +326,33 @@ fn a_superseded_write_that_lost_is_tried_again() {
 
 #[test]
 fn a_superseded_write_older_than_the_names_is_unknown() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("x"));
-    let (token, _, mine) = s.proposal();
+    let (token, _, own_value) = s.proposal();
     s.superseded(token, 1, true);
-    let mut newest = mine;
+    let mut newest = own_value;
     for version in 2..=12 {
-        newest = of(version as u16, version, Some(&newest)); // Each by another node.
+        newest = rival_proposal(version as u16, version, Some(&newest)); // Each by another node.
     }
     let read = s.read();
-    s.found(read, 12, &newest);
-    assert_eq!(s.answer().1, Answer::Unknown);
+    s.complete_read(read, 12, &newest);
+    assert_eq!(s.take_response().1, Answer::Unknown);
     assert_eq!(s.service.waiting(), 0);
 }
 
 #[test]
 fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     let get = Operation::Get { key: KEY };
     s.call(&get);
     let first = s.read();
     let ids = [s.call(&get), s.call(&get)];
     s.call(&put("x"));
     assert_eq!(s.out.requests, [], "one at a time");
-    s.found(first, 0, &Bytes::new());
-    let _ = s.answer();
+    s.complete_read(first, 0, &Bytes::new());
+    let _ = s.take_response();
     let shared = s.read();
-    s.found(shared, 0, &Bytes::new());
+    s.complete_read(shared, 0, &Bytes::new());
     let answered: Vec<CallId> = s.out.answers.drain(..).map(|(id, _)| id).collect();
     assert_eq!(answered, ids);
     assert_eq!(
@@ -364,10 +364,10 @@ fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
 
 #[test]
 fn a_get_returns_the_clients_value() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&Operation::Get { key: KEY });
     let read = s.read();
-    s.found(read, 2, &of(2, 2, None));
+    s.complete_read(read, 2, &rival_proposal(2, 2, None));
     let expected = Outcome::Value {
         position: 2,
         version: Version(2),
@@ -378,14 +378,14 @@ fn a_get_returns_the_clients_value() {
 
 #[test]
 fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     let first = s.call(&put("x"));
     let (token, ..) = s.proposal();
     let second = s.call(&put("y"));
     Service::abandon(&mut s.service, Time::ZERO, first, &mut s.out);
     assert_eq!(s.out.requests.remove(0), Request::Cancel { token });
     let (next, ..) = s.proposal();
-    s.chosen(Some(token), 1, &of(2, 1, None));
+    s.chosen(Some(token), 1, &rival_proposal(2, 1, None));
     assert_eq!(s.out.answers, []);
     Service::abandon(&mut s.service, Time::ZERO, second, &mut s.out);
     assert_eq!(s.request(), Request::Cancel { token: next });
@@ -399,12 +399,12 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
         value_bytes_max: 3,
         ..Limits::default()
     };
-    let mut s = with(1, limits);
+    let mut s = fixture_with(1, limits);
     s.call(&put("long"));
-    assert_eq!(s.answer().1, Answer::Refused(Refusal::TooLarge));
+    assert_eq!(s.take_response().1, Answer::Refused(Refusal::TooLarge));
     s.call(&put("x"));
     s.call(&put("y"));
-    assert_eq!(s.answer().1, Answer::Refused(Refusal::Busy));
+    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
     let call = Call {
         id: CallId(99),
         client: ClientId(1),
@@ -412,7 +412,7 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
         body: Bytes::from_static(b"\xff"),
     };
     Service::call(&mut s.service, Time::ZERO, call, &mut s.out);
-    assert_eq!(s.answer().1, Answer::Refused(Refusal::Malformed));
+    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Malformed));
     s.call(&Operation::WhoLeads {});
     assert_eq!(s.outcome(), Outcome::Leader { node: NodeId(0) });
 }
@@ -420,46 +420,46 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
 /// Each call stays in memory, together with its proposal.
 #[test]
 fn burst_of_long_values_is_rejected() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     let value = Bytes::from(vec![7; 1 << 20]);
     let put = |key: u8| Operation::Put {
         key: Bytes::from(vec![key]),
         value: value.clone(),
     };
-    let taken: Vec<CallId> = (0..64).map(|key| s.call(&put(key))).collect();
+    let accepted: Vec<CallId> = (0..64).map(|key| s.call(&put(key))).collect();
     assert!(s.out.answers.is_empty());
     s.call(&put(64));
-    assert_eq!(s.answer().1, Answer::Refused(Refusal::Busy));
+    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
     s.call(&Operation::Get { key: KEY });
     assert!(s.out.answers.is_empty(), "a read needs no room");
-    Service::abandon(&mut s.service, Time::ZERO, taken[0], &mut s.out);
+    Service::abandon(&mut s.service, Time::ZERO, accepted[0], &mut s.out);
     s.call(&put(64));
     assert!(s.out.answers.is_empty());
 }
 
 #[test]
 fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("x"));
     let (token, ..) = s.proposal();
-    s.hear(Event::Rejected {
+    s.deliver(Event::Rejected {
         token,
         reason: Reason::Busy,
     });
-    assert_eq!(s.answer().1, Answer::Refused(Refusal::Busy));
+    assert_eq!(s.take_response().1, Answer::Refused(Refusal::Busy));
     s.call(&compare_and_set(0, "x"));
     let (token, ..) = s.proposal();
     s.superseded(token, 1, true);
     let token = s.read();
-    s.hear(Event::Rejected {
+    s.deliver(Event::Rejected {
         token,
         reason: Reason::Busy,
     });
-    assert_eq!(s.answer().1, Answer::Unknown);
+    assert_eq!(s.take_response().1, Answer::Unknown);
     s.call(&compare_and_set(0, "x"));
     let (token, ..) = s.proposal();
-    s.hear(Event::Undecided { token });
-    assert_eq!(s.answer().1, Answer::Unknown);
+    s.deliver(Event::Undecided { token });
+    assert_eq!(s.take_response().1, Answer::Unknown);
 }
 
 #[test]
@@ -468,8 +468,8 @@ fn the_cache_is_bounded() {
         cached_keys_max: 2,
         ..Limits::default()
     };
-    let mut s = with(1, limits);
-    let value = of(2, 1, None);
+    let mut s = fixture_with(1, limits);
+    let value = rival_proposal(2, 1, None);
     for key in ["a", "b", "c"] {
         let key = Bytes::from_static(key.as_bytes());
         let instance = Instance {
@@ -477,15 +477,19 @@ fn the_cache_is_bounded() {
             version: Version(1),
         };
         let (token, value) = (None, value.clone());
-        s.hear(Event::Chosen {
+        s.deliver(Event::Chosen {
             token,
             instance,
             value,
         });
     }
-    let kept = |key: &'static str| s.service.cache.version(&key.into());
+    let cached_version = |key: &'static str| s.service.cache.version(&key.into());
     assert_eq!(
-        vec![kept("a"), kept("b"), kept("c")],
+        vec![
+            cached_version("a"),
+            cached_version("b"),
+            cached_version("c")
+        ],
         [None, Some(Version(1)), Some(Version(1))]
     );
 }

@@ -68,10 +68,10 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     #[inline]
     pub(super) fn churn_membership<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
-        let unrest = self.limits.unrest;
-        if unrest.every > 0 && self.leader == Some(self.node) {
+        let churn = self.limits.unrest;
+        if churn.every > 0 && self.leader == Some(self.node) {
             let token = self.token();
-            let request = unrest.request(self.applied.0, &self.members, || token);
+            let request = churn.request(self.applied.0, &self.members, || token);
             out.requests.extend(request);
         }
     }
@@ -85,7 +85,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             Some(Command::Compute) => {
                 self.end_batch();
                 index.put(&mut self.result);
-                let checksum = match self.stored.has(index) {
+                let checksum = match self.stored.contains(index) {
                     true => Err("the node restarted with a state that is past this entry"),
                     false => match self.consult(StateMachine::checksum) {
                         Some(Some(checksum)) => Ok(checksum),
@@ -123,7 +123,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             bytes: body.len(),
         });
         let (machine, result) = (&mut self.machine, &mut self.result);
-        let (stored, mut is_known) = (self.stored.has(index), true);
+        let (stored, mut is_known) = (self.stored.contains(index), true);
         let (applying, unbatched) = (self.applying, &mut self.unbatched);
         let execute = |result: &mut Vec<u8>| match stored {
             false => {
@@ -131,7 +131,7 @@ impl<S: StateMachine + 'static> LogService<S> {
                 *unbatched = applying;
             }
             true => match machine.applied_result(index) {
-                Some(known) => result.extend_from_slice(&known),
+                Some(stored_result) => result.extend_from_slice(&stored_result),
                 None => is_known = false,
             },
         };

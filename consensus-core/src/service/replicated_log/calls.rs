@@ -14,7 +14,7 @@ const RESERVE_MAX: usize = 1 << 20;
 
 /// A proposal with a known index, waiting to be applied.
 #[derive(Debug)]
-pub(super) struct Placed {
+pub(super) struct AppendedProposal {
     first: Index,
     epoch: Epoch,
     calls: Vec<CallId>,
@@ -32,12 +32,12 @@ impl<S: StateMachine + 'static> LogService<S> {
         let write = |out: &mut Vec<u8>| {
             envelope::write(call.client, call.sequence, &call.body, out);
         };
-        let most = envelope::HEADER_BYTES_MAX + call.body.len();
+        let max_bytes = envelope::HEADER_BYTES_MAX + call.body.len();
         if let Some(Request::Propose {
             token: Some(token),
             commands,
         }) = out.requests.last_mut()
-            && commands.payload_bytes() + most <= Commands::BYTES_MAX / 64
+            && commands.payload_bytes() + max_bytes <= Commands::BYTES_MAX / 64
             && let Some(calls) = self.proposed.get_mut(token)
         {
             commands.push_with(write);
@@ -49,7 +49,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         // Reserve as much as the previous proposal used, to avoid repeated copying as a large
         // buffer grows.
         let (count, bytes) = self.gathered;
-        let mut commands = Commands::with_room(bytes.min(RESERVE_MAX).max(most));
+        let mut commands = Commands::with_room(bytes.min(RESERVE_MAX).max(max_bytes));
         commands.push_with(write);
         self.gathered = (1, commands.payload_bytes());
         let mut calls = Vec::with_capacity(count);
@@ -97,33 +97,33 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         // This node has proposed the entry since it started, so its state cannot have had it before.
-        if front.epoch == epoch && index <= self.found_at_start {
+        if front.epoch == epoch && index <= self.applied_at_start {
             return self.fail_as_ahead(index);
         }
         let id = front.calls[(index.0 - front.first.0) as usize];
-        let answer = match outcome {
+        let response = match outcome {
             _ if front.epoch != epoch => Answer::Refused(Refusal::NotLeader(self.leader)),
             Executed::Done => Answer::Done(self.results.copy(&self.result)),
             Executed::Refused(refusal) => Answer::Refused(refusal),
             Executed::Unknown => Answer::Unknown,
         };
         let repeats = self.in_flight.remove(id);
-        self.respond_to_all(repeats, &answer, out);
-        self.answer(id, answer, out);
+        self.respond_to_all(repeats, &response, out);
+        self.respond(id, response, out);
     }
 
     /// Responds to the calls of a proposal that has no result, and to their repetitions.
     fn fail_proposal<P: Protocol>(
         &mut self,
         calls: Vec<CallId>,
-        answer: &Answer,
+        response: &Answer,
         out: &mut Outbox<P>,
     ) {
         for id in calls.iter().rev() {
             let repeats = self.in_flight.remove(*id);
-            self.respond_to_all(repeats, answer, out);
+            self.respond_to_all(repeats, response, out);
         }
-        self.respond_to_all(calls, answer, out);
+        self.respond_to_all(calls, response, out);
     }
 
     /// The group's log ends at `last`, before the state does. The node would acknowledge the
@@ -134,7 +134,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.failure.get_or_insert(format!(
             "{state} has applied entries up to {}, but the cluster's log ends at {last}, so the \
              state belongs to another log; move the state away, and the node rebuilds it",
-            self.found_at_start
+            self.applied_at_start
         ));
     }
 
@@ -152,8 +152,8 @@ impl<S: StateMachine + 'static> LogService<S> {
         {
             for (id, query) in entry.remove() {
                 let result = self.consult(|machine| machine.read(applied, &query));
-                let answer = result.map_or(Answer::Refused(Refusal::Malformed), Answer::Done);
-                self.answer(id, answer, out);
+                let response = result.map_or(Answer::Refused(Refusal::Malformed), Answer::Done);
+                self.respond(id, response, out);
             }
         }
     }
@@ -182,7 +182,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Records the index of a proposal. It supersedes older proposals at or after that index, which
     /// exist if this node was leader, had its entries truncated, and became leader again.
-    pub(super) fn place<P: Protocol>(
+    pub(super) fn on_appended<P: Protocol>(
         &mut self,
         token: Token,
         first: Index,
@@ -192,19 +192,21 @@ impl<S: StateMachine + 'static> LogService<S> {
         let Some(calls) = self.proposed.remove(&token) else {
             return;
         };
-        while let Some(back) = self.placed.back_mut()
-            && back.first.0 + back.calls.len() as u64 > first.0
+        while let Some(last_batch) = self.placed.back_mut()
+            && last_batch.first.0 + last_batch.calls.len() as u64 > first.0
         {
-            let kept = first.0.saturating_sub(back.first.0) as usize;
-            let lost = back.calls.split_off(kept.min(back.calls.len()));
-            if kept == 0 {
+            let kept_count = first.0.saturating_sub(last_batch.first.0) as usize;
+            let lost = last_batch
+                .calls
+                .split_off(kept_count.min(last_batch.calls.len()));
+            if kept_count == 0 {
                 self.placed.pop_back();
             }
             // The outcome is unknown: another node may still have these entries and be elected
             // before anything else is committed at their indexes.
             self.fail_proposal(lost, &Answer::Unknown, out);
         }
-        self.placed.push_back(Placed {
+        self.placed.push_back(AppendedProposal {
             first,
             epoch,
             calls,

@@ -44,7 +44,7 @@ pub(super) struct Checkpoint {
 
 impl Checkpoints {
     /// Notes that a snapshot could not be written.
-    pub(super) fn not_kept(&mut self, now: Time, id: SnapshotId) {
+    pub(super) fn on_write_failed(&mut self, now: Time, id: SnapshotId) {
         if !id.is_checkpoint() {
             (self.full, self.retry_at) = (Index::ZERO, now + RETRY_AFTER);
         }
@@ -87,7 +87,7 @@ impl<S: StateMachine + 'static> LogService<S> {
                     chunks: Chunks::new(ready.chunks),
                 });
             }
-            None => self.shortens = false,
+            None => self.is_compacting = false,
         }
         true
     }

@@ -18,14 +18,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 /// is intact if the call borrowed it immutably.
 #[cfg(feature = "runtime")]
 #[inline]
-fn caught<T>(query: impl FnOnce() -> T) -> Result<T, Box<dyn Any + Send>> {
+fn catch_panic<T>(query: impl FnOnce() -> T) -> Result<T, Box<dyn Any + Send>> {
     match catch_unwind(AssertUnwindSafe(query)) {
         // Propagate the panic in a simulation, which has found a bug in the application. A
         // `Violation` identifies a simulation even inside a test that has a tokio runtime.
         Err(panic) if panic.is::<Violation>() || tokio::runtime::Handle::try_current().is_err() => {
             resume_unwind(panic)
         }
-        asked => asked,
+        other => other,
     }
 }
 
@@ -36,7 +36,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// because the client retries on each new leader.
     #[inline]
     pub(super) fn consult<T>(&self, query: impl FnOnce(&S) -> T) -> Option<T> {
-        let response = caught(|| query(&self.machine));
+        let response = catch_panic(|| query(&self.machine));
         if response.is_err() {
             tracing::error!(
                 node = self.node.0,
@@ -49,7 +49,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Syncs the state. A panic stops the node, because the state may have lost writes.
     pub(super) fn make_durable(&mut self) -> Option<Index> {
-        caught(|| self.machine.make_durable()).unwrap_or_else(|_| {
+        catch_panic(|| self.machine.make_durable()).unwrap_or_else(|_| {
             self.failure = Some(alloc::format!(
                 "{} could not be made durable; the panic's message is on standard error",
                 self.location()
@@ -63,7 +63,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     /// stored. Stopping the node would stop the whole cluster, again after every restart, because
     /// the snapshot is due at the same entry on every node.
     pub(super) fn chunks(&self) -> Chunks {
-        match caught(|| self.machine.snapshot()) {
+        match catch_panic(|| self.machine.snapshot()) {
             Ok(state) => Chunks::new(self.head().chain(state)),
             Err(panic) => Chunks::new(core::iter::once_with(move || -> Bytes {
                 resume_unwind(panic)

@@ -37,16 +37,16 @@ mod tests {
     #[test]
     fn results_are_unchanged_when_their_memory_is_reused() {
         let mut results = Results::default();
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         for number in 0..10_000usize {
             let expected = alloc::vec![number as u8; number % (SHARED_MAX + 9)];
             let result = results.copy(&expected);
             assert_eq!(result, expected);
             if number % 97 == 0 {
-                kept.push((result, expected));
+                retained.push((result, expected));
             }
         }
-        for (result, expected) in kept {
+        for (result, expected) in retained {
             assert_eq!(result, expected);
         }
     }

@@ -47,7 +47,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         let is_due = self.limits.snapshot_bytes > 0
             && *unsaved >= staggered(self.limits.snapshot_bytes, self.node);
         if is_due || self.is_wanted {
-            self.keep(out);
+            self.save_snapshot(out);
         }
     }
 
@@ -55,7 +55,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn request<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         self.is_wanted = true;
         if self.unsaved.is_some() {
-            self.keep(out);
+            self.save_snapshot(out);
         }
     }
 
@@ -65,7 +65,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.request(out);
     }
 
-    fn keep<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+    fn save_snapshot<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         // While the state machine is ahead of the replayed log, its state does not match `applied`.
         if self.stored.through() > self.applied {
             return;
@@ -104,11 +104,11 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     /// Called when the write of a snapshot has finished or failed.
-    pub(super) fn kept<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+    pub(super) fn on_save_finished<P: Protocol>(&mut self, out: &mut Outbox<P>) {
         self.unsaved = Some(0);
-        self.shortens &= self.is_wanted;
+        self.is_compacting &= self.is_wanted;
         if self.is_wanted {
-            self.keep(out);
+            self.save_snapshot(out);
         }
     }
 
@@ -173,7 +173,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             let mut chunks = chunks.peekable();
             chunks.peek();
             self.machine.restore(chunks)?;
-            self.found_at_start = Index::ZERO;
+            self.applied_at_start = Index::ZERO;
         }
         self.checkpoints.pending = None;
         stored.resume(self.machine.applied());

@@ -75,13 +75,13 @@ impl Session {
     #[cold]
     fn shed(&mut self) {
         self.results.drop_forgotten();
-        let held: Vec<_> = self.results.iter().collect();
-        let size: usize = held.iter().map(|(_, result)| result.len()).sum();
+        let stored: Vec<_> = self.results.iter().collect();
+        let size: usize = stored.iter().map(|(_, result)| result.len()).sum();
         let mut excess = match size > Sessions::RESULT_BYTES {
             true => size - Sessions::RESULT_BYTES / 2,
             false => 0,
         };
-        let mut applied: Vec<_> = held.iter().map(|(sequence, _)| *sequence).collect();
+        let mut applied: Vec<_> = stored.iter().map(|(sequence, _)| *sequence).collect();
         applied.sort_unstable();
         // Find the highest sequence up to which there is no gap. Raising `floor` past a gap would
         // reject a command that has not been applied yet.
@@ -94,20 +94,20 @@ impl Session {
         let is_evictable = |(sequence, result): &(Sequence, Range<usize>)| {
             *sequence <= contiguous && !result.is_empty()
         };
-        if excess == 0 || !held.iter().any(is_evictable) {
+        if excess == 0 || !stored.iter().any(is_evictable) {
             return;
         }
-        let mut kept = Results::new();
-        for (sequence, result) in held {
+        let mut results = Results::new();
+        for (sequence, result) in stored {
             if excess > 0 && is_evictable(&(sequence, result.clone())) {
                 excess = excess.saturating_sub(result.len());
                 self.floor = self.floor.max(sequence);
-                kept.push(Results::GONE, &[]);
+                results.push(Results::EVICTED, &[]);
             } else {
-                kept.push(sequence, &self.results.bytes[result]);
+                results.push(sequence, &self.results.bytes[result]);
             }
         }
-        self.results = kept;
+        self.results = results;
     }
 }
 
@@ -209,9 +209,9 @@ impl Sessions {
     /// Expires the least recently used session. No key in `by_use` is later than its session's last
     /// use, so the first key that is up to date belongs to that session.
     fn expire_oldest(&mut self) -> bool {
-        while let Some((moment, client)) = self.by_use.pop_first() {
+        while let Some((last_used, client)) = self.by_use.pop_first() {
             match self.table.find(client).map(|session| session.used) {
-                Some(used) if used > moment => {
+                Some(used) if used > last_used => {
                     self.by_use.insert((used, client));
                 }
                 _ => return self.table.remove(client),
@@ -237,8 +237,8 @@ impl Sessions {
         session.used = index;
         // The sequence is almost always new, in which case no lookup is needed.
         if sequence <= session.newest {
-            if let Some(known) = session.results.find(sequence) {
-                result.extend_from_slice(known);
+            if let Some(cached) = session.results.find(sequence) {
+                result.extend_from_slice(cached);
                 return Admission::Repeated;
             }
             if sequence <= session.floor {
@@ -340,8 +340,8 @@ mod tests {
     fn retry_gets_the_stored_result_and_is_not_executed() {
         let mut sessions = opened();
         assert_eq!(call(&mut sessions, 2, CLIENT, 1), executed(b"one"));
-        let again = write(&mut sessions, 3, CLIENT, 1, b"two");
-        assert_eq!(again, repeated(b"one"));
+        let retry = write(&mut sessions, 3, CLIENT, 1, b"two");
+        assert_eq!(retry, repeated(b"one"));
     }
 
     #[test]
@@ -353,8 +353,8 @@ mod tests {
             assert_eq!(outcome, executed(&result(sequence)));
         }
         for sequence in 1..=3 {
-            let again = call(&mut sessions, 3, CLIENT, sequence);
-            assert_eq!(again, repeated(&result(sequence)));
+            let retry = call(&mut sessions, 3, CLIENT, sequence);
+            assert_eq!(retry, repeated(&result(sequence)));
         }
     }
 
@@ -401,23 +401,27 @@ mod tests {
         ];
         for order in orders {
             let mut session = Session::new(CLIENT, Index(1));
-            let (mut known, mut floor) = (alloc::collections::VecDeque::new(), Sequence(0));
+            let (mut model, mut floor) = (alloc::collections::VecDeque::new(), Sequence(0));
             for call in 4..900 {
                 let sequence = Sequence(order(call));
                 let result = vec![call as u8; call as usize % 7];
                 session.record(sequence, &result);
-                known.push_back((sequence, result));
-                if known.len() > Sessions::WINDOW
-                    && let Some((forgotten, _)) = known.pop_front()
+                model.push_back((sequence, result));
+                if model.len() > Sessions::WINDOW
+                    && let Some((forgotten, _)) = model.pop_front()
                 {
                     floor = floor.max(forgotten);
                 }
                 let results = &session.results;
-                let held = results
+                let stored = results
                     .iter()
-                    .map(|(known, at)| (known, &results.bytes[at]));
-                assert!(held.eq(known.iter().map(|(known, result)| (*known, &result[..]))));
-                assert_eq!((session.floor, results.count), (floor, known.len()));
+                    .map(|(sequence, range)| (sequence, &results.bytes[range]));
+                assert!(
+                    stored.eq(model
+                        .iter()
+                        .map(|(sequence, result)| (*sequence, &result[..])))
+                );
+                assert_eq!((session.floor, results.count), (floor, model.len()));
                 assert!(results.bytes.capacity() < 2048);
             }
         }
@@ -427,13 +431,13 @@ mod tests {
     #[test]
     fn of_long_results_the_newest_are_remembered() {
         let mut sessions = opened();
-        let long = vec![7; 100 << 10];
+        let large_result = vec![7; 100 << 10];
         for sequence in 1..=200 {
-            let outcome = write(&mut sessions, 2, CLIENT, sequence, &long);
-            assert_eq!(outcome, executed(&long));
+            let outcome = write(&mut sessions, 2, CLIENT, sequence, &large_result);
+            assert_eq!(outcome, executed(&large_result));
             assert_eq!(
                 call(&mut sessions, 2, CLIENT, sequence),
-                repeated(&long),
+                repeated(&large_result),
                 "a client repeats its newest call"
             );
             if sequence > 1 {
@@ -442,7 +446,7 @@ mod tests {
         }
         let mut snapshot = vec![];
         sessions.put(&mut snapshot);
-        assert!(snapshot.len() < Sessions::RESULT_BYTES + long.len() + 1000);
+        assert!(snapshot.len() < Sessions::RESULT_BYTES + large_result.len() + 1000);
     }
 
     /// Compares with a list that keeps all results, as older releases do. Covers reordered calls,
@@ -450,30 +454,30 @@ mod tests {
     #[test]
     fn forgetting_long_results_changes_nothing_that_is_executed() {
         let (mut sessions, mut forgotten) = (opened(), 0);
-        let (mut known, mut floor) = (alloc::collections::VecDeque::new(), 0);
+        let (mut model, mut floor) = (alloc::collections::VecDeque::new(), 0);
         let mut random = 1_u64;
-        for turn in 1..=20_000_u64 {
+        for step in 1..=20_000_u64 {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            let near = match random >> 60 {
+            let offset = match random >> 60 {
                 0 => (random >> 33) % 90,
                 1..=5 => (random >> 33) % 4,
                 _ => 0,
             };
-            let sequence = (turn / 2 + 100 - near).max(1);
+            let sequence = (step / 2 + 100 - offset).max(1);
             let result = vec![1; (random >> 40) as usize % 3000];
-            let (admission, _) = write(&mut sessions, turn, CLIENT, sequence, &result);
-            let is_new = sequence > floor && !known.contains(&sequence);
+            let (admission, _) = write(&mut sessions, step, CLIENT, sequence, &result);
+            let is_new = sequence > floor && !model.contains(&sequence);
             assert_eq!(admission == Admission::Executed, is_new, "call {sequence}");
-            forgotten += u32::from(admission == Admission::Expired && known.contains(&sequence));
+            forgotten += u32::from(admission == Admission::Expired && model.contains(&sequence));
             if is_new {
-                known.push_back(sequence);
-                if known.len() > Sessions::WINDOW {
-                    floor = floor.max(known.pop_front().expect("it is long"));
+                model.push_back(sequence);
+                if model.len() > Sessions::WINDOW {
+                    floor = floor.max(model.pop_front().expect("it is long"));
                 }
             }
-            if turn % 1000 == 0 {
+            if step % 1000 == 0 {
                 let mut bytes = vec![];
                 sessions.put(&mut bytes);
                 sessions = Sessions::take(&mut Decoder::new(bytes.into())).expect("just written");
@@ -530,23 +534,26 @@ mod tests {
     #[test]
     fn sessions_that_come_and_go_are_found_again() {
         let mut sessions = Sessions::new(5);
-        let mut known: Vec<(u128, u64)> = vec![];
+        let mut model: Vec<(u128, u64)> = vec![];
         for index in 1..=500u64 {
             let client = u128::from(index * index % 23) << 100;
             sessions.open(Index(index), ClientId(client));
-            known.retain(|(one, _)| *one != client);
-            known.push((client, index));
-            if known.len() > 5 {
-                known.remove(0);
+            model.retain(|(id, _)| *id != client);
+            model.push((client, index));
+            if model.len() > 5 {
+                model.remove(0);
             }
             for client in (0..23).map(|client| client << 100) {
-                let is_open = known.iter().any(|(one, _)| *one == client);
-                let found = sessions.table.find(ClientId(client)).map(|one| one.used);
-                let used = known.iter().find(|(one, _)| *one == client);
-                assert_eq!(found, used.map(|(_, used)| Index(*used)));
-                assert_eq!(found.is_some(), is_open);
+                let is_open = model.iter().any(|(id, _)| *id == client);
+                let last_used = sessions
+                    .table
+                    .find(ClientId(client))
+                    .map(|session| session.used);
+                let used = model.iter().find(|(id, _)| *id == client);
+                assert_eq!(last_used, used.map(|(_, used)| Index(*used)));
+                assert_eq!(last_used.is_some(), is_open);
             }
-            assert_eq!(sessions.count(), known.len());
+            assert_eq!(sessions.count(), model.len());
         }
     }
 }

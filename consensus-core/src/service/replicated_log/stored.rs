@@ -28,7 +28,7 @@ impl Stored {
 
     /// Whether the state machine had already applied the entry at `index` when it started.
     #[inline]
-    pub(super) const fn has(&self, index: Index) -> bool {
+    pub(super) const fn contains(&self, index: Index) -> bool {
         index.0 <= self.through.0
     }
 

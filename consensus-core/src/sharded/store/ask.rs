@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 /// A request to a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Ask {
+pub(super) enum ShardRequest {
     /// Reads the current values of these keys.
     Read { keys: Vec<Bytes> },
     /// Fetches the values that `transaction`, which has committed, read under its locks.
@@ -51,7 +51,7 @@ pub(super) enum Ask {
 }
 
 codec! {
-    Ask version 1 {
+    ShardRequest version 1 {
         1 since 1 Log => Read { keys },
         2 since 1 Log => Transact { origin, call, client, sequence, age, steps },
         3 since 1 Log => Seen { transaction, keys },
@@ -61,7 +61,7 @@ codec! {
     }
 }
 
-/// A shard's reply to an [`Ask`].
+/// A shard's reply to an [`ShardRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reply {
     /// The values that were read. `locked`: a transaction in flight has locked one of the keys.

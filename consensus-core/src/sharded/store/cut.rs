@@ -28,7 +28,7 @@ const UNUSED_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug)]
 struct Cut {
-    by: Transaction,
+    owner: Transaction,
     /// When the cut was taken or last scanned.
     used: Time,
     /// The scan has read all keys up to and including this one.
@@ -43,7 +43,7 @@ struct Cut {
 /// The transaction that holds the shard.
 #[derive(Clone, Copy, Debug)]
 struct Hold {
-    by: Transaction,
+    owner: Transaction,
     since: Time,
     is_made: bool,
 }
@@ -73,10 +73,10 @@ impl Cuts {
         self.hold.is_some()
     }
 
-    /// Starts a hold on behalf of `by`.
-    pub(super) const fn hold(&mut self, by: Transaction) {
+    /// Starts a hold on behalf of `transaction`.
+    pub(super) const fn hold(&mut self, transaction: Transaction) {
         self.hold = Some(Hold {
-            by,
+            owner: transaction,
             since: self.now,
             is_made: false,
         });
@@ -84,7 +84,9 @@ impl Cuts {
 
     /// The transaction that holds the shard, if its cut has not been taken yet.
     pub(super) fn waiting(&self) -> Option<Transaction> {
-        self.hold.filter(|hold| !hold.is_made).map(|hold| hold.by)
+        self.hold
+            .filter(|hold| !hold.is_made)
+            .map(|hold| hold.owner)
     }
 
     /// Takes the cut for the transaction that holds the shard.
@@ -94,7 +96,7 @@ impl Cuts {
         };
         hold.is_made = true;
         self.cuts.push_back(Cut {
-            by: hold.by,
+            owner: hold.owner,
             used: self.now,
             passed: None,
             last: items.last_key_value().map(|(key, _)| key.clone()),
@@ -107,13 +109,13 @@ impl Cuts {
 
     /// Ends the hold of a committed transaction and keeps its cut.
     pub(super) fn release(&mut self, transaction: Transaction) {
-        self.hold.take_if(|hold| hold.by == transaction);
+        self.hold.take_if(|hold| hold.owner == transaction);
     }
 
     /// Ends the hold of an aborted transaction and drops its cut.
     pub(super) fn forget(&mut self, transaction: Transaction) {
         self.release(transaction);
-        self.cuts.retain(|cut| cut.by != transaction);
+        self.cuts.retain(|cut| cut.owner != transaction);
     }
 
     /// Drops expired cuts and an expired hold. Returns the holder if it was still
@@ -123,9 +125,9 @@ impl Cuts {
         self.cuts.retain(|cut| now.since(cut.used) < UNUSED_MAX);
         let hold = self
             .hold
-            .filter(|it| now.since(it.since) >= self.hold_max)?;
-        self.forget(hold.by);
-        (!hold.is_made).then_some(hold.by)
+            .filter(|hold| now.since(hold.since) >= self.hold_max)?;
+        self.forget(hold.owner);
+        (!hold.is_made).then_some(hold.owner)
     }
 
     /// Saves `item`, the current value of `key`, for the cuts that still need it. Call before
@@ -147,12 +149,12 @@ impl Cuts {
     pub(super) fn page(
         &mut self,
         items: &BTreeMap<Bytes, Item>,
-        by: Transaction,
+        transaction: Transaction,
         after: Option<Bytes>,
         bytes: usize,
     ) -> Option<Vec<(Bytes, Item)>> {
         let mut cuts = self.cuts.iter_mut();
-        let cut = cuts.find(|cut| cut.by == by && cut.passed <= after)?;
+        let cut = cuts.find(|cut| cut.owner == transaction && cut.passed <= after)?;
         (cut.used, cut.passed) = (self.now, after);
         while let Some(first) = cut.before.first_entry()
             && Some(first.key()) <= cut.passed.as_ref()
@@ -204,10 +206,10 @@ mod tests {
             shard
         }
 
-        fn cut(&mut self, by: u64) {
-            self.0.hold(transaction(by));
+        fn cut(&mut self, reader: u64) {
+            self.0.hold(transaction(reader));
             self.0.make(&self.1);
-            self.0.release(transaction(by));
+            self.0.release(transaction(reader));
         }
 
         fn write(&mut self, key: &'static str, value: &'static str) {
@@ -218,9 +220,14 @@ mod tests {
         }
 
         /// A page as a single string of keys and values.
-        fn page(&mut self, by: u64, after: Option<&'static str>, bytes: usize) -> Option<Bytes> {
+        fn page(
+            &mut self,
+            reader: u64,
+            after: Option<&'static str>,
+            bytes: usize,
+        ) -> Option<Bytes> {
             let after = after.map(Bytes::from);
-            let page = self.0.page(&self.1, transaction(by), after, bytes)?;
+            let page = self.0.page(&self.1, transaction(reader), after, bytes)?;
             let page = page.into_iter();
             let words = page.flat_map(|(key, item)| [key, item.value.unwrap_or_default()]);
             Some(words.collect::<Vec<_>>().join(&b' ').into())
@@ -248,7 +255,7 @@ mod tests {
     #[test]
     fn cuts_are_kept_neither_for_ever_nor_without_number() {
         let mut shard = Shard::new();
-        (2..=CUTS_MAX as u64 + 1).for_each(|by| shard.cut(by));
+        (2..=CUTS_MAX as u64 + 1).for_each(|reader| shard.cut(reader));
         assert_eq!(shard.page(1, None, 1), None);
         shard.0.expire(Time::default() + UNUSED_MAX / 2);
         assert!(shard.page(2, None, 1).is_some());

@@ -1,5 +1,5 @@
-//! The gateway serves the calls of this machine's clients. It sends requests ([`Ask`]) to the
-//! shards involved, and retries after a timeout, a leader change or a conflict.
+//! The gateway serves the calls of this machine's clients. It sends requests ([`ShardRequest`]) to
+//! the shards involved, and retries after a timeout, a leader change or a conflict.
 //!
 //! The gateway has no durable state and decides nothing. It forwards a transaction to the shard of
 //! its first step, which coordinates two-phase commit. **The transaction commits when the commit
@@ -13,7 +13,7 @@
 
 use super::{
     Item, Limits, Operation, Outcome, Step,
-    ask::{Ask, Reply},
+    ask::{Reply, ShardRequest},
     first_call, refusal, shard_of,
 };
 use crate::{
@@ -34,7 +34,7 @@ use core::time::Duration;
 
 /// How long to wait for a shard's reply before resending the request. The shard executes a
 /// duplicate request only once.
-pub(super) const AGAIN: Duration = Duration::from_millis(100);
+pub(super) const RESEND_TIMEOUT: Duration = Duration::from_millis(100);
 /// Exponential back-off starts after this many timeouts: the link may be slow, and every resend
 /// makes it slower.
 const BACKOFF_AFTER: u32 = 3;
@@ -59,7 +59,7 @@ enum Task {
     },
     Read(Read),
     /// A single scan request to this shard.
-    Scan(NodeId, Ask),
+    Scan(NodeId, ShardRequest),
 }
 
 /// How a read obtains a consistent view of its keys.
@@ -80,7 +80,7 @@ struct Read {
     /// The result of the previous complete round, unless a key was locked.
     before: Option<Vec<Item>>,
     /// The replies of the current round, by shard: the items, and whether any key was locked.
-    found: SortedMap<NodeId, (Vec<Item>, bool)>,
+    replies: SortedMap<NodeId, (Vec<Item>, bool)>,
     /// The number of shards that hold the keys.
     shards: usize,
     mode: ReadMode,
@@ -94,7 +94,7 @@ struct Pending {
     since: Time,
     task: Task,
     /// The unanswered requests of the current attempt, and the shard of each.
-    asked: SortedMap<u64, NodeId>,
+    outstanding: SortedMap<u64, NodeId>,
     /// The ID of the first request in the latest send. Lower IDs belong to earlier sends.
     newest: u64,
     /// Whether a request for this transaction has timed out, so that it may have committed.
@@ -132,7 +132,7 @@ pub(super) struct Gateway {
 /// The gateway's output: requests for the protocol and responses for clients.
 pub(super) struct Out<'a> {
     pub(super) requests: &'a mut Vec<Request>,
-    pub(super) answers: &'a mut Vec<(CallId, Answer)>,
+    pub(super) responses: &'a mut Vec<(CallId, Answer)>,
 }
 
 impl Read {
@@ -151,13 +151,13 @@ impl Read {
     /// Takes the items of a complete round, in the order of the keys, and whether any key was
     /// locked.
     fn round(&mut self, shards: u16) -> (Vec<Item>, bool) {
-        let locked = self.found.values().any(|(_, locked)| *locked);
-        let found = core::mem::take(&mut self.found).into_iter();
-        let mut found: SortedMap<_, _> = found
+        let locked = self.replies.values().any(|(_, locked)| *locked);
+        let items_by_shard = core::mem::take(&mut self.replies).into_iter();
+        let mut items_by_shard: SortedMap<_, _> = items_by_shard
             .map(|(shard, (items, _))| (shard, items.into_iter()))
             .collect();
         let items = self.keys.iter().map(|key| {
-            let shard = found.get_mut(&shard_of(key, shards));
+            let shard = items_by_shard.get_mut(&shard_of(key, shards));
             shard.and_then(Iterator::next).unwrap_or_default()
         });
         (items.collect(), locked)
@@ -183,7 +183,7 @@ impl Gateway {
     }
 
     pub(super) fn next(&self) -> Option<Time> {
-        self.due.first().map(|(at, _)| *at)
+        self.due.first().map(|(deadline, _)| *deadline)
     }
 
     /// Separates the call and request IDs from those of the machine's earlier disks, whose replies
@@ -200,7 +200,7 @@ impl Gateway {
     }
 
     /// Allocates a slot for a call without a session.
-    fn place(&mut self) -> Sequence {
+    fn allocate_slot(&mut self) -> Sequence {
         self.free.pop().unwrap_or_else(|| {
             self.slots += 1;
             Sequence(self.slots)
@@ -223,7 +223,8 @@ impl Gateway {
                 bytes,
             } => {
                 let is_known = (1..=self.shards).contains(&shard.0);
-                return is_known.then_some(Task::Scan(shard, Ask::Scan { cut, after, bytes }));
+                return is_known
+                    .then_some(Task::Scan(shard, ShardRequest::Scan { cut, after, bytes }));
             }
             Operation::Transact { steps } if steps.is_empty() => return None,
             Operation::Transact { steps } => steps,
@@ -232,7 +233,7 @@ impl Gateway {
         Some(Task::Transact {
             client: call.client,
             sequence: match call.client {
-                ClientId(0) => self.place(),
+                ClientId(0) => self.allocate_slot(),
                 _ => call.sequence,
             },
             steps,
@@ -242,16 +243,18 @@ impl Gateway {
     pub(super) fn call(&mut self, now: Time, call: Call, out: &mut Out<'_>) {
         if call.sequence == Sequence(0) {
             // Sequence zero opens a session, which this service does not need.
-            return out.answers.push((call.id, Answer::Done(Bytes::new())));
+            return out.responses.push((call.id, Answer::Done(Bytes::new())));
         }
         let bytes = call.body.len();
         if is_too_much(bytes, self.bytes) || self.pending.len() >= self.limits.calls_max {
             let busy = Answer::Refused(Refusal::Busy);
-            return out.answers.push((call.id, busy));
+            return out.responses.push((call.id, busy));
         }
         let id = call.id;
         let Some(task) = self.task(call) else {
-            return out.answers.push((id, Answer::Refused(Refusal::Malformed)));
+            return out
+                .responses
+                .push((id, Answer::Refused(Refusal::Malformed)));
         };
         let number = self.number();
         self.calls.insert(id, number);
@@ -260,7 +263,7 @@ impl Gateway {
             bytes,
             since: now,
             task,
-            asked: SortedMap::new(),
+            outstanding: SortedMap::new(),
             newest: 0,
             may_have_committed: false,
             conflicts: 0,
@@ -283,7 +286,7 @@ impl Gateway {
             self.bytes -= pending.bytes;
             self.calls.remove(&pending.id);
             self.due.remove(&(pending.next, number));
-            for id in pending.asked.keys() {
+            for id in pending.outstanding.keys() {
                 self.call_of_request.remove(id);
             }
         }
@@ -293,7 +296,7 @@ impl Gateway {
         self.end(number, Answer::Done(encode(outcome)), out);
     }
 
-    fn end(&mut self, number: u64, answer: Answer, out: &mut Out<'_>) {
+    fn end(&mut self, number: u64, response: Answer, out: &mut Out<'_>) {
         if let Some(pending) = self.pending.get(&number) {
             // Reuse a slot only after a definite result. Otherwise the transaction may still be in
             // flight and would delay the slot's next one.
@@ -302,21 +305,21 @@ impl Gateway {
                 sequence,
                 ..
             } = pending.task
-                && matches!(answer, Answer::Done(_))
+                && matches!(response, Answer::Done(_))
             {
                 self.free.push(sequence);
             }
-            out.answers.push((pending.id, answer));
+            out.responses.push((pending.id, response));
         }
         self.forget(number);
     }
 
-    /// Schedules the next retry or timeout check of a call for `at`.
-    fn schedule(&mut self, number: u64, at: Time) {
+    /// Schedules the next retry or timeout check of a call for `deadline`.
+    fn schedule(&mut self, number: u64, deadline: Time) {
         if let Some(pending) = self.pending.get_mut(&number) {
             self.due.remove(&(pending.next, number));
-            pending.next = at;
-            self.due.insert((at, number));
+            pending.next = deadline;
+            self.due.insert((deadline, number));
         }
     }
 
@@ -325,37 +328,37 @@ impl Gateway {
         let Some(pending) = self.pending.get_mut(&number) else {
             return;
         };
-        for id in core::mem::take(&mut pending.asked).keys() {
+        for id in core::mem::take(&mut pending.outstanding).keys() {
             self.call_of_request.remove(id);
         }
         if let Task::Read(read) = &mut pending.task {
-            read.found.clear();
+            read.replies.clear();
         }
     }
 
     /// Starts a new attempt.
     fn begin(&mut self, now: Time, number: u64, out: &mut Out<'_>) {
         self.end_attempt(number);
-        self.ask(now, number, out);
+        self.send_requests(now, number, out);
     }
 
     /// Sends a request to every shard that has not replied in this attempt. Replies to the
     /// attempt's earlier requests still count, because on a slow link they arrive long before the
     /// reply to the newest one.
-    fn ask(&mut self, now: Time, number: u64, out: &mut Out<'_>) {
+    fn send_requests(&mut self, now: Time, number: u64, out: &mut Out<'_>) {
         let Some(pending) = self.pending.get_mut(&number) else {
             return;
         };
         // An earlier request that is still unanswered may commit, whatever the answer to this one.
         pending.may_have_committed |=
-            matches!(pending.task, Task::Transact { .. }) && !pending.asked.is_empty();
+            matches!(pending.task, Task::Transact { .. }) && !pending.outstanding.is_empty();
         let waited = now.as_nanos().saturating_sub(pending.since.as_nanos());
         let age = YOUNGEST.saturating_sub(waited / 1_000);
         let transact = |client, sequence, steps: Vec<Step>| {
             // The shard of the first step coordinates, so every retry reaches the log that holds
             // the decision.
             let shard = shard_of(steps.first().map_or(&[], |step| step.key()), self.shards);
-            let ask = Ask::Transact {
+            let request = ShardRequest::Transact {
                 origin: self.origin,
                 call: number,
                 client,
@@ -363,15 +366,15 @@ impl Gateway {
                 age,
                 steps,
             };
-            (shard, ask)
+            (shard, request)
         };
-        let asks = match &mut pending.task {
+        let requests = match &mut pending.task {
             Task::Transact {
                 client,
                 sequence,
                 steps,
             } => vec![transact(*client, *sequence, steps.clone())],
-            Task::Scan(shard, ask) => vec![(*shard, ask.clone())],
+            Task::Scan(shard, request) => vec![(*shard, request.clone())],
             Task::Read(Read {
                 keys,
                 mode: ReadMode::Locks,
@@ -381,28 +384,28 @@ impl Gateway {
                 vec![transact(ClientId(0), Sequence(0), steps.collect())]
             }
             Task::Read(read) => {
-                let ask = |keys| match read.mode {
-                    ReadMode::Fetches(transaction) => Ask::Seen { transaction, keys },
-                    _ => Ask::Read { keys },
+                let request = |keys| match read.mode {
+                    ReadMode::Fetches(transaction) => ShardRequest::Seen { transaction, keys },
+                    _ => ShardRequest::Read { keys },
                 };
                 let mut parts = read.parts(self.shards);
                 read.shards = parts.len();
-                parts.retain(|shard, _| !read.found.contains_key(shard));
+                parts.retain(|shard, _| !read.replies.contains_key(shard));
                 let parts = parts.into_iter();
-                parts.map(|(shard, keys)| (shard, ask(keys))).collect()
+                parts.map(|(shard, keys)| (shard, request(keys))).collect()
             }
         };
-        if asks.is_empty() {
+        if requests.is_empty() {
             return self.done(number, &Outcome::Values { items: Vec::new() }, out);
         }
         pending.newest = self.newest + 1;
         let mut longest = 0;
-        for (shard, ask) in asks {
+        for (shard, request) in requests {
             self.newest += 1;
             let id = self.newest;
-            pending.asked.insert(id, shard);
+            pending.outstanding.insert(id, shard);
             self.call_of_request.insert(id, number);
-            let body = encode(&ask);
+            let body = encode(&request);
             longest = longest.max(body.len());
             out.requests.push(Request::Ask { shard, id, body });
         }
@@ -410,70 +413,86 @@ impl Gateway {
         // Resending a large request congests a slow link, so allow for its transfer time. The first
         // resend is not delayed, though: a machine that no longer hosts the shard drops the
         // request, and a single copy behind a delivered request delays nothing.
-        let left = self.limits.timeout.saturating_sub(now.since(pending.since));
-        let travels = match (&pending.task, pending.unanswered) {
+        let remaining = self.limits.timeout.saturating_sub(now.since(pending.since));
+        let transfer_size = match (&pending.task, pending.unanswered) {
             // For a scan it is the reply that is large, and every resend triggers one.
-            (Task::Scan(_, Ask::Scan { bytes, .. }), copies) => {
+            (Task::Scan(_, ShardRequest::Scan { bytes, .. }), copies) => {
                 transfer_time(*bytes as usize) * (1 << copies.min(3))
             }
             (_, 0) => Duration::ZERO,
             (_, copies) => transfer_time(longest) * (1 << copies.min(3)),
         };
-        self.schedule(number, now + AGAIN * (1 << doubled) + travels.min(left));
+        self.schedule(
+            number,
+            now + RESEND_TIMEOUT * (1 << doubled) + transfer_size.min(remaining),
+        );
     }
 
     /// Handles the calls whose reply timeout or retry delay has expired.
     pub(super) fn wake(&mut self, now: Time, out: &mut Out<'_>) {
-        while let Some((_, number)) = self.due.first().copied().filter(|(at, _)| *at <= now) {
+        while let Some((_, number)) = self
+            .due
+            .first()
+            .copied()
+            .filter(|(deadline, _)| *deadline <= now)
+        {
             self.due.pop_first();
             let Some(pending) = self.pending.get_mut(&number) else {
                 continue;
             };
             let writes = matches!(pending.task, Task::Transact { .. });
-            let is_unanswered = !pending.asked.is_empty();
+            let is_unanswered = !pending.outstanding.is_empty();
             pending.may_have_committed |= writes && is_unanswered;
             pending.unanswered += u32::from(is_unanswered);
             if now.since(pending.since) < self.limits.timeout {
                 match is_unanswered {
-                    true => self.ask(now, number, out),
+                    true => self.send_requests(now, number, out),
                     false => self.begin(now, number, out),
                 }
                 continue;
             }
             // The call has timed out. `Busy` promises that nothing was executed, which is not known
             // if a request for a transaction went unanswered.
-            let answer = match pending.may_have_committed {
+            let response = match pending.may_have_committed {
                 true => Answer::Unknown,
                 false => Answer::Refused(Refusal::Busy),
             };
-            self.end(number, answer, out);
+            self.end(number, response, out);
         }
     }
 
     /// A new incarnation of `shard` has started, so requests to the previous one may be lost.
     /// Resends them immediately, because the scheduled resend of a large request would be late.
-    pub(super) fn begun(&mut self, now: Time, shard: NodeId, out: &mut Out<'_>) {
-        let waits = |pending: &Pending| pending.asked.values().any(|asked| *asked == shard);
-        let waiting = self.pending.iter().filter(|(_, pending)| waits(pending));
+    pub(super) fn on_shard_restarted(&mut self, now: Time, shard: NodeId, out: &mut Out<'_>) {
+        let awaits_shard = |pending: &Pending| {
+            pending
+                .outstanding
+                .values()
+                .any(|asked_shard| *asked_shard == shard)
+        };
+        let waiting = self
+            .pending
+            .iter()
+            .filter(|(_, pending)| awaits_shard(pending));
         let waiting: Vec<u64> = waiting.map(|(number, _)| *number).collect();
         for number in waiting {
-            self.ask(now, number, out);
+            self.send_requests(now, number, out);
         }
     }
 
-    pub(super) fn answered(&mut self, now: Time, id: u64, body: Option<Bytes>, out: &mut Out<'_>) {
+    pub(super) fn on_reply(&mut self, now: Time, id: u64, body: Option<Bytes>, out: &mut Out<'_>) {
         let Some(number) = self.call_of_request.remove(&id) else {
             return;
         };
         let Some(pending) = self.pending.get_mut(&number) else {
             return;
         };
-        let shard = pending.asked.remove(&id).unwrap_or_default();
+        let shard = pending.outstanding.remove(&id).unwrap_or_default();
         let is_newest = id >= pending.newest;
         let reply = match body.map(Reply::decode) {
             Some(Ok(reply)) => reply,
             // The shard has moved to another host, which this machine now knows.
-            None if is_newest => return self.ask(now, number, out),
+            None if is_newest => return self.send_requests(now, number, out),
             None | Some(Err(_)) => return,
         };
         let is_final = match &reply {
@@ -488,8 +507,8 @@ impl Gateway {
         }
         match (reply, &mut pending.task) {
             (Reply::Found { items, locked }, Task::Read(read)) => {
-                read.found.insert(shard, (items, locked));
-                if read.found.len() >= read.shards {
+                read.replies.insert(shard, (items, locked));
+                if read.replies.len() >= read.shards {
                     self.round(now, number, out);
                 }
             }
@@ -522,7 +541,7 @@ impl Gateway {
             // earlier copy of the request.
             (Reply::Refused { reason }, Task::Transact { .. })
                 if *reason == *refusal::WRONG_SHARD
-                    && (pending.may_have_committed || !pending.asked.is_empty()) =>
+                    && (pending.may_have_committed || !pending.outstanding.is_empty()) =>
             {
                 self.end(number, Answer::Unknown, out);
             }
@@ -559,16 +578,16 @@ impl Gateway {
         else {
             return;
         };
-        let shards = read.found.len();
+        let shards = read.replies.len();
         // One round suffices for a single shard, or for values that were read under locks.
         // Otherwise two equal rounds prove that all values coexisted between them. A locked key may
         // be stale, because its transaction may already have committed.
         let (items, locked) = read.round(self.shards);
-        let enough = shards == 1
+        let is_consistent = shards == 1
             || self.reads_once
             || matches!(read.mode, ReadMode::Fetches(_))
             || read.before.as_ref() == Some(&items);
-        if !locked && enough {
+        if !locked && is_consistent {
             return self.done(number, &Outcome::Values { items }, out);
         }
         if *conflicts >= READ_CONFLICTS_MAX {
@@ -590,8 +609,8 @@ impl Gateway {
         if let Some(pending) = self.pending.get_mut(&number) {
             let pause = CONFLICT_DELAY * (1 << pending.conflicts.min(6));
             pending.conflicts += 1;
-            let place = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u32;
-            self.schedule(number, now + pause + pause * place / 256);
+            let spread = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u32;
+            self.schedule(number, now + pause + pause * spread / 256);
         }
     }
 }

@@ -4,7 +4,7 @@ mod calls;
 
 use super::{
     Item, Limits, Step, Store,
-    ask::{Ask, Reply},
+    ask::{Reply, ShardRequest},
     refusal,
     resource::{Work, decode},
     shard_of,
@@ -54,7 +54,7 @@ struct PageRequest {
 
 /// A transaction that this shard coordinates.
 #[derive(Debug)]
-struct Begun {
+struct ActiveTransaction {
     requester: Requester,
     client: ClientId,
     sequence: Sequence,
@@ -63,7 +63,7 @@ struct Begun {
     /// The call was rejected, and this transaction records the rejection. Otherwise a retry in
     /// flight from another machine could be executed after the client was told that it failed.
     refused: Option<Bytes>,
-    answered: bool,
+    has_replied: bool,
 }
 
 #[derive(Debug)]
@@ -74,14 +74,14 @@ pub(super) struct Hosted {
     store: Store,
     read_bytes_max: usize,
     /// Transactions that wait for recovery to finish. `None` once it has.
-    waiting: Option<Vec<(Requester, Ask)>>,
+    waiting: Option<Vec<(Requester, ShardRequest)>>,
     reads: BTreeMap<Token, Read>,
     scans: SortedMap<Token, PageRequest>,
     /// The shard's membership, and below, the pending requests for it.
     pub(super) members: Option<Group>,
     membership_reads: SortedMap<Token, Requester>,
-    begun: BTreeMap<Token, Begun>,
-    /// Indexes into `begun`, by transaction and by waiting client.
+    active: BTreeMap<Token, ActiveTransaction>,
+    /// Indexes into `active`, by transaction and by waiting client.
     names: BTreeMap<Transaction, Token>,
     clients: BTreeMap<ClientId, Token>,
     calls: SortedMap<(NodeId, u64), Calls>,
@@ -112,7 +112,7 @@ impl Hosted {
             scans: SortedMap::new(),
             members: None,
             membership_reads: SortedMap::new(),
-            begun: BTreeMap::new(),
+            active: BTreeMap::new(),
             names: BTreeMap::new(),
             clients: BTreeMap::new(),
             calls: SortedMap::new(),
@@ -177,17 +177,22 @@ impl Hosted {
         self.vote(votes, requests);
     }
 
-    pub(super) fn asked(&mut self, requester: Requester, body: Bytes, requests: &mut Vec<Request>) {
-        match Ask::decode(body) {
-            Ok(ask) if self.is_misrouted(&ask) => {
+    pub(super) fn on_request(
+        &mut self,
+        requester: Requester,
+        body: Bytes,
+        requests: &mut Vec<Request>,
+    ) {
+        match ShardRequest::decode(body) {
+            Ok(request) if self.is_misrouted(&request) => {
                 let reason = Bytes::from_static(refusal::WRONG_SHARD);
                 self.reply(requester, &Reply::Refused { reason }, requests);
             }
-            Ok(Ask::Read { keys }) => self.look_up(requester, keys, None, requests),
-            Ok(Ask::Seen { transaction, keys }) => {
+            Ok(ShardRequest::Read { keys }) => self.look_up(requester, keys, None, requests),
+            Ok(ShardRequest::Seen { transaction, keys }) => {
                 self.look_up(requester, keys, Some(transaction), requests);
             }
-            Ok(Ask::Scan { cut, after, bytes }) => {
+            Ok(ShardRequest::Scan { cut, after, bytes }) => {
                 let bytes = self.read_bytes_max.min(bytes as usize);
                 let scan = PageRequest {
                     requester,
@@ -200,8 +205,8 @@ impl Hosted {
                 let token = self.prove(requests);
                 self.scans.insert(token, scan);
             }
-            Ok(Ask::Members {}) => self.read_membership(requester, requests),
-            Ok(Ask::Change { since, change }) => {
+            Ok(ShardRequest::Members {}) => self.read_membership(requester, requests),
+            Ok(ShardRequest::Change { since, change }) => {
                 let (shard, change) = (self.shard, Box::new(change));
                 requests.push(Request::ChangeMembers {
                     shard,
@@ -210,9 +215,9 @@ impl Hosted {
                 });
                 self.read_membership(requester, requests);
             }
-            Ok(ask) => match &mut self.waiting {
-                Some(waiting) => waiting.push((requester, ask)),
-                None => self.coordinate(requester, ask, requests),
+            Ok(request) => match &mut self.waiting {
+                Some(waiting) => waiting.push((requester, request)),
+                None => self.coordinate(requester, request, requests),
             },
             // No machine of this version sends an undecodable request.
             Err(_) => {}
@@ -225,12 +230,18 @@ impl Hosted {
 
     /// Whether the sender chose this shard for a key of another shard. Such a key would read as
     /// absent here.
-    fn is_misrouted(&self, ask: &Ask) -> bool {
-        match ask {
-            Ask::Read { keys } | Ask::Seen { keys, .. } => !keys.iter().all(|key| self.owns(key)),
+    fn is_misrouted(&self, request: &ShardRequest) -> bool {
+        match request {
+            ShardRequest::Read { keys } | ShardRequest::Seen { keys, .. } => {
+                !keys.iter().all(|key| self.owns(key))
+            }
             // The shard of the first key coordinates, and routes the other steps itself.
-            Ask::Transact { steps, .. } => steps.first().is_some_and(|step| !self.owns(step.key())),
-            Ask::Members {} | Ask::Change { .. } | Ask::Scan { .. } => false,
+            ShardRequest::Transact { steps, .. } => {
+                steps.first().is_some_and(|step| !self.owns(step.key()))
+            }
+            ShardRequest::Members {} | ShardRequest::Change { .. } | ShardRequest::Scan { .. } => {
+                false
+            }
         }
     }
 
@@ -264,15 +275,20 @@ impl Hosted {
         self.membership_reads.insert(token, requester);
     }
 
-    fn coordinate(&mut self, requester: Requester, ask: Ask, requests: &mut Vec<Request>) {
-        let Ask::Transact {
+    fn coordinate(
+        &mut self,
+        requester: Requester,
+        request: ShardRequest,
+        requests: &mut Vec<Request>,
+    ) {
+        let ShardRequest::Transact {
             origin,
             call,
             client,
             sequence,
             age,
             steps,
-        } = ask
+        } = request
         else {
             return;
         };
@@ -281,17 +297,17 @@ impl Hosted {
             return;
         }
         let (client, sequence) = caller((requester.machine, origin), call, (client, sequence));
-        let named = client != ClientId(0);
-        let begun = self.clients.get(&client);
-        if let Some(begun) = begun.and_then(|token| self.begun.get_mut(token)) {
+        let has_session = client != ClientId(0);
+        let active_token = self.clients.get(&client);
+        if let Some(active) = active_token.and_then(|token| self.active.get_mut(token)) {
             // A retry of the pending call: send the outcome to the newest request.
-            if begun.sequence == sequence {
-                begun.requester = requester;
+            if active.sequence == sequence {
+                active.requester = requester;
                 return;
             }
             return self.reply(requester, &Reply::Conflict {}, requests);
         }
-        if named {
+        if has_session {
             let reply = match self.store.last_call(client) {
                 // An earlier run started a call of this client, which is still in doubt.
                 _ if self.store.is_calling(client) => Some(Reply::Conflict {}),
@@ -316,7 +332,7 @@ impl Hosted {
             parts.entry(shard).or_default().push(step);
         }
         let work = parts.into_iter().map(|(shard, steps)| {
-            let call = (named && shard == self.shard).then_some((client, sequence));
+            let call = (has_session && shard == self.shard).then_some((client, sequence));
             let work = Work {
                 age,
                 call,
@@ -326,70 +342,79 @@ impl Hosted {
             (shard, work.encode())
         });
         let work = work.collect();
-        let begun = Begun {
+        let active = ActiveTransaction {
             requester,
             client,
             sequence,
             age,
             transaction: None,
             refused: None,
-            answered: false,
+            has_replied: false,
         };
-        self.begin(begun, work, requests);
+        self.begin(active, work, requests);
     }
 
-    fn begin(&mut self, begun: Begun, work: Vec<(NodeId, Bytes)>, requests: &mut Vec<Request>) {
+    fn begin(
+        &mut self,
+        active: ActiveTransaction,
+        work: Vec<(NodeId, Bytes)>,
+        requests: &mut Vec<Request>,
+    ) {
         let token = self.token();
-        if begun.client != ClientId(0) {
-            self.clients.insert(begun.client, token);
+        if active.client != ClientId(0) {
+            self.clients.insert(active.client, token);
         }
-        self.begun.insert(token, begun);
+        self.active.insert(token, active);
         self.request(atomic_commit::Request::Begin { token, work }, requests);
     }
 
     /// Records a transaction's rejection in the log before the client learns of it.
     fn refuse(&mut self, token: Token, reason: Bytes, requests: &mut Vec<Request>) {
-        let Some(begun) = self.forget(token) else {
+        let Some(active) = self.forget(token) else {
             return;
         };
         let work = Work {
-            age: begun.age,
-            call: Some((begun.client, begun.sequence)),
+            age: active.age,
+            call: Some((active.client, active.sequence)),
             steps: Vec::new(),
             refused: Some(reason.clone()),
         };
-        let begun = Begun {
+        let active = ActiveTransaction {
             transaction: None,
             refused: Some(reason),
-            ..begun
+            ..active
         };
         let work = alloc::vec![(self.shard, work.encode())];
-        self.begin(begun, work, requests);
+        self.begin(active, work, requests);
     }
 
     /// Replies to the machine that requested a transaction, at most once.
-    fn answer(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
-        let Some(begun) = self.begun.get_mut(&token).filter(|begun| !begun.answered) else {
+    fn reply_once(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
+        let Some(active) = self
+            .active
+            .get_mut(&token)
+            .filter(|active| !active.has_replied)
+        else {
             return;
         };
-        begun.answered = true;
-        let requester = begun.requester;
-        self.clients.remove(&begun.client);
+        active.has_replied = true;
+        let requester = active.requester;
+        self.clients.remove(&active.client);
         self.reply(requester, reply, requests);
     }
 
     /// Replies unless that was already done, and forgets the transaction.
     fn end(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
-        self.answer(token, reply, requests);
+        self.reply_once(token, reply, requests);
         self.forget(token);
     }
 
-    fn forget(&mut self, token: Token) -> Option<Begun> {
-        let begun = self.begun.remove(&token)?;
-        if let Some(transaction) = &begun.transaction {
+    fn forget(&mut self, token: Token) -> Option<ActiveTransaction> {
+        let active = self.active.remove(&token)?;
+        if let Some(transaction) = &active.transaction {
             self.names.remove(transaction);
         }
-        Some(begun)
+        Some(active)
     }
 
     fn vote(&self, votes: Votes, requests: &mut Vec<Request>) {
@@ -435,8 +460,8 @@ impl Hosted {
         let mut votes = Votes::new();
         match event {
             Event::Started { token, transaction } => {
-                if let Some(begun) = self.begun.get_mut(&token) {
-                    begun.transaction = Some(transaction);
+                if let Some(active) = self.active.get_mut(&token) {
+                    active.transaction = Some(transaction);
                     self.names.insert(transaction, token);
                 }
             }
@@ -470,16 +495,16 @@ impl Hosted {
                 outcome,
                 reason,
             } => {
-                let Some(begun) = self.begun.get(&token) else {
+                let Some(active) = self.active.get(&token) else {
                     return;
                 };
                 let reply = match outcome {
-                    Outcome::Commit => result(transaction, begun.refused.as_ref()),
+                    Outcome::Commit => result(transaction, active.refused.as_ref()),
                     Outcome::Abort => refused(reason),
                 };
                 match reply {
                     Reply::Refused { reason }
-                        if outcome == Outcome::Abort && begun.client != ClientId(0) =>
+                        if outcome == Outcome::Abort && active.client != ClientId(0) =>
                     {
                         self.refuse(token, reason, requests);
                     }
@@ -506,10 +531,11 @@ impl Hosted {
     fn committed(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
         // `names` contains only the transactions that this shard coordinates.
         let token = self.names.get(&transaction).copied();
-        if let Some((token, begun)) = token.and_then(|token| Some((token, self.begun.get(&token)?)))
+        if let Some((token, active)) =
+            token.and_then(|token| Some((token, self.active.get(&token)?)))
         {
-            let reply = result(transaction, begun.refused.as_ref());
-            self.answer(token, &reply, requests);
+            let reply = result(transaction, active.refused.as_ref());
+            self.reply_once(token, &reply, requests);
         }
     }
 
@@ -517,13 +543,14 @@ impl Hosted {
     /// made that request, and has seen all earlier commits.
     fn proved(&mut self, token: Token, requests: &mut Vec<Request>) {
         if let Some(read) = self.reads.remove(&token) {
-            let seen = |transaction| Some((self.store.seen(transaction, &read.keys)?, false));
+            let seen =
+                |transaction| Some((self.store.locked_values(transaction, &read.keys)?, false));
             let items = match read.seen_by {
                 Some(transaction) => seen(transaction),
                 None => Some(self.store.read(&read.keys)),
             };
-            let found = |(items, locked)| found(items, locked, self.read_bytes_max);
-            let reply = items.map_or(Reply::Conflict {}, found);
+            let encode_found = |(items, locked)| read_reply(items, locked, self.read_bytes_max);
+            let reply = items.map_or(Reply::Conflict {}, encode_found);
             return self.reply(read.requester, &reply, requests);
         }
         if let Some(scan) = self.scans.remove(&token) {
@@ -554,15 +581,15 @@ impl Hosted {
             return;
         };
         self.store.postpone_checkpoint();
-        for (requester, ask) in waiting {
-            self.coordinate(requester, ask, requests);
+        for (requester, request) in waiting {
+            self.coordinate(requester, request, requests);
         }
     }
 }
 
-/// Builds the reply to a read, or rejects it if it exceeds `most` bytes.
-fn found(items: Vec<Item>, locked: bool, most: usize) -> Reply {
-    match items.iter().map(|item| item.bytes(&[])).sum::<usize>() > most {
+/// Builds the reply to a read, or rejects it if it exceeds `bytes_max` bytes.
+fn read_reply(items: Vec<Item>, locked: bool, bytes_max: usize) -> Reply {
+    match items.iter().map(|item| item.bytes(&[])).sum::<usize>() > bytes_max {
         true => Reply::Refused {
             reason: Bytes::from_static(refusal::TOO_LONG),
         },
@@ -570,14 +597,14 @@ fn found(items: Vec<Item>, locked: bool, most: usize) -> Reply {
     }
 }
 
-/// Builds the reply to a scan. A single item may exceed `most` by the length of its key, because a
-/// message has room for a seventh more.
-fn page(items: Option<Vec<(Bytes, Item)>>, most: usize) -> Reply {
+/// Builds the reply to a scan. A single item may exceed `bytes_max` by the length of its key,
+/// because a message has room for a seventh more.
+fn page(items: Option<Vec<(Bytes, Item)>>, bytes_max: usize) -> Reply {
     let reason = match items {
         Some(items)
             if items
                 .iter()
-                .all(|(key, item)| item.bytes(key) <= most + most / 8) =>
+                .all(|(key, item)| item.bytes(key) <= bytes_max + bytes_max / 8) =>
         {
             return Reply::Page { items };
         }

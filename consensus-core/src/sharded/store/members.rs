@@ -6,8 +6,8 @@
 //! effect. Shards that already reflect the change are skipped, so the operator can retry.
 
 use super::{
-    ask::{Ask, Reply},
-    gateway::{AGAIN, Gateway, Out},
+    ask::{Reply, ShardRequest},
+    gateway::{Gateway, Out, RESEND_TIMEOUT},
 };
 use crate::{
     DiskId, Index, NodeId, Time, Wire as _,
@@ -35,7 +35,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Changing {
+struct PendingChange {
     id: CallId,
     change: MemberChange,
     shards: SortedMap<NodeId, Stage>,
@@ -51,8 +51,8 @@ pub(super) struct Manager {
     /// This machine.
     node: NodeId,
     /// The memberships of the shards with a local replica.
-    known: SortedMap<NodeId, Group>,
-    changing: Option<Changing>,
+    local_groups: SortedMap<NodeId, Group>,
+    changing: Option<PendingChange>,
 }
 
 impl Manager {
@@ -60,41 +60,41 @@ impl Manager {
         Self {
             placement,
             node,
-            known: SortedMap::new(),
+            local_groups: SortedMap::new(),
             changing: None,
         }
     }
 
-    pub(super) fn of(&self, shard: NodeId) -> Option<&Group> {
-        self.known.get(&shard)
+    pub(super) fn group_of(&self, shard: NodeId) -> Option<&Group> {
+        self.local_groups.get(&shard)
     }
 
     /// Records a local shard's membership. Once all are known, returns the combined membership,
     /// whose index is the sum of the shards' indexes. It is settled when the shards agree, and a
     /// machine is a voter if it votes in all of them.
     pub(super) fn learn(&mut self, shard: NodeId, group: Group) -> Option<Group> {
-        self.known.insert(shard, group);
-        if self.known.len() < self.placement.shards_of(self.node).count() {
+        self.local_groups.insert(shard, group);
+        if self.local_groups.len() < self.placement.shards_of(self.node).count() {
             return None;
         }
         let mut all = Group {
-            index: Index(self.known.values().map(|group| group.index.0).sum()),
-            is_settled: self.known.values().all(|group| group.is_settled),
+            index: Index(self.local_groups.values().map(|group| group.index.0).sum()),
+            is_settled: self.local_groups.values().all(|group| group.is_settled),
             ..Group::default()
         };
         for node in self.placement.machines.iter() {
             let shards = self.placement.shards_of(node);
-            let groups = shards.filter_map(|shard| self.of(shard));
+            let groups = shards.filter_map(|shard| self.group_of(shard));
             let seen: Vec<_> = groups
-                .map(|it| (it.member(node), it.is_voter(node)))
+                .map(|group| (group.member(node), group.is_voter(node)))
                 .collect();
-            all.is_settled &= seen.iter().all(|one| *one == seen[0]);
+            all.is_settled &= seen.iter().all(|view| *view == seen[0]);
             let list = match seen.iter().all(|(_, votes)| *votes) {
                 true => &mut all.members.voters,
                 false => &mut all.members.learners,
             };
-            let named: Vec<_> = seen.iter().map(|(member, _)| *member).collect();
-            list.extend(merge_member(node, &named));
+            let listings: Vec<_> = seen.iter().map(|(member, _)| *member).collect();
+            list.extend(merge_member(node, &listings));
         }
         Some(all)
     }
@@ -111,15 +111,17 @@ impl Manager {
         let change = <[_; 1]>::try_from(changes).ok().map(|[change]| change);
         let change = change.filter(|change| self.placement.machines.contains(machine(change)));
         let Some(change) = change else {
-            return out.answers.push((id, Answer::Refused(Refusal::Impossible)));
+            return out
+                .responses
+                .push((id, Answer::Refused(Refusal::Impossible)));
         };
         if self.changing.is_some() {
             return out
-                .answers
+                .responses
                 .push((id, Answer::Refused(Refusal::ChangePending)));
         }
         let shards = self.placement.shards_of(machine(&change));
-        self.changing = Some(Changing {
+        self.changing = Some(PendingChange {
             id,
             shards: shards.map(|shard| (shard, Stage::Unseen)).collect(),
             change,
@@ -135,18 +137,18 @@ impl Manager {
 
     /// Resends requests to unfinished shards when due. Responds to the operator once all are done.
     pub(super) fn wake(&mut self, now: Time, gateway: &mut Gateway, out: &mut Out<'_>) {
-        let Some(changing) = self.changing.as_mut().filter(|it| it.next <= now) else {
+        let Some(changing) = self.changing.as_mut().filter(|change| change.next <= now) else {
             return;
         };
         if let Some(index) = changing.done() {
             return self.end(Answer::Done(Manage::changed_by(index)), out);
         }
-        changing.next = now + AGAIN;
+        changing.next = now + RESEND_TIMEOUT;
         let has_seen_all = changing.has_seen_all();
         for (shard, stage) in changing.shards.iter() {
-            let ask = match *stage {
-                Stage::Unseen => Ask::Members {},
-                Stage::Due(since) if has_seen_all => Ask::Change {
+            let request = match *stage {
+                Stage::Unseen => ShardRequest::Members {},
+                Stage::Due(since) if has_seen_all => ShardRequest::Change {
                     since,
                     change: changing.change.clone(),
                 },
@@ -155,14 +157,18 @@ impl Manager {
             out.requests.push(Request::Ask {
                 shard: *shard,
                 id: gateway.number(),
-                body: encode(&ask),
+                body: encode(&request),
             });
         }
     }
 
     /// Handles a reply to any request of this machine, and ignores unrelated ones.
-    pub(super) fn answered(&mut self, now: Time, id: u64, body: &Bytes, out: &mut Out<'_>) {
-        let Some(changing) = self.changing.as_mut().filter(|it| id > it.first_request) else {
+    pub(super) fn on_reply(&mut self, now: Time, id: u64, body: &Bytes, out: &mut Out<'_>) {
+        let Some(changing) = self
+            .changing
+            .as_mut()
+            .filter(|change| id > change.first_request)
+        else {
             return;
         };
         let Ok(Reply::Members {
@@ -184,7 +190,7 @@ impl Manager {
         *stage = match *stage {
             Stage::Done(_) => return,
             Stage::Due(since) if index <= since => return,
-            _ if group.shows(&changing.change) => Stage::Done(index),
+            _ if group.reflects(&changing.change) => Stage::Done(index),
             // Another change has intervened, and the operator may no longer want this one.
             Stage::Due(_) => return self.end(Answer::Unknown, out),
             Stage::Unseen => {
@@ -199,12 +205,16 @@ impl Manager {
                 if let [MemberChange::Promote(node)] = *change
                     && group
                         .member(node)
-                        .is_some_and(|it| it.disk == DiskId::default())
+                        .is_some_and(|member| member.disk == DiskId::default())
                 {
                     if node != self.node {
                         return self.end(Answer::Refused(Refusal::NotLeader(Some(node))), out);
                     }
-                    if self.known.get(&shard).is_none_or(|own| own.index < index) {
+                    if self
+                        .local_groups
+                        .get(&shard)
+                        .is_none_or(|cached| cached.index < index)
+                    {
                         return;
                     }
                 }
@@ -216,9 +226,10 @@ impl Manager {
         }
     }
 
-    fn end(&mut self, answer: Answer, out: &mut Out<'_>) {
-        let ended = self.changing.take();
-        out.answers.extend(ended.map(|ended| (ended.id, answer)));
+    fn end(&mut self, response: Answer, out: &mut Out<'_>) {
+        let change = self.changing.take();
+        out.responses
+            .extend(change.map(|change| (change.id, response)));
     }
 
     /// Cancels the change because the operator no longer waits. Some shards may have applied it.
@@ -227,7 +238,7 @@ impl Manager {
     }
 }
 
-impl Changing {
+impl PendingChange {
     fn has_seen_all(&self) -> bool {
         self.shards.values().all(|stage| *stage != Stage::Unseen)
     }
@@ -245,23 +256,25 @@ impl Changing {
 /// Merges the local shards' entries for one machine. `None` if all have removed it.
 ///
 /// It has a disk ID only when all shards give the same one.
-fn merge_member(node: NodeId, named: &[Option<&Member>]) -> Option<Member> {
-    let members = || named.iter().flatten();
-    if !named.is_empty() && members().next().is_none() {
+fn merge_member(node: NodeId, listings: &[Option<&Member>]) -> Option<Member> {
+    let members = || listings.iter().flatten();
+    if !listings.is_empty() && members().next().is_none() {
         return None;
     }
     // The log records neither disk ID nor address for initial members.
     let disks = || {
         members()
-            .map(|it| it.disk)
+            .map(|member| member.disk)
             .filter(|disk| *disk != DiskId::default())
     };
     let disk = match disks().next() {
         Some(disk) if disks().any(|other| other != disk) => NO_DISK,
-        Some(disk) if disks().count() == named.len() => disk,
+        Some(disk) if disks().count() == listings.len() => disk,
         _ => DiskId::default(),
     };
-    let context = members().map(|it| &it.context).find(|it| !it.is_empty());
+    let context = members()
+        .map(|member| &member.context)
+        .find(|context| !context.is_empty());
     Some(Member {
         node,
         disk,

@@ -117,8 +117,8 @@ pub(super) fn decode<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
 
 /// The values that a transaction read under its locks.
 #[derive(Clone, Debug)]
-struct Seen {
-    by: Transaction,
+struct LockedRead {
+    owner: Transaction,
     items: BTreeMap<Bytes, Item>,
     bytes: usize,
 }
@@ -155,7 +155,7 @@ pub struct Store {
     /// wrong order, because a transaction that waited long is recorded late.
     recorded: BTreeMap<u64, ClientId>,
     /// The values seen by the newest lock-only transactions, which implement contended reads.
-    seen: VecDeque<Seen>,
+    seen: VecDeque<LockedRead>,
     cuts: Cuts,
     frees_readers: bool,
     cuts_immediately: bool,
@@ -292,8 +292,12 @@ impl Store {
 
     /// The values of `keys` while `transaction` held all its locks on all shards. `None` if they
     /// are not known here.
-    pub(super) fn seen(&self, transaction: Transaction, keys: &[Bytes]) -> Option<Vec<Item>> {
-        let seen = self.seen.iter().find(|seen| seen.by == transaction)?;
+    pub(super) fn locked_values(
+        &self,
+        transaction: Transaction,
+        keys: &[Bytes],
+    ) -> Option<Vec<Item>> {
+        let seen = self.seen.iter().find(|seen| seen.owner == transaction)?;
         keys.iter()
             .map(|key| seen.items.get(key).cloned())
             .collect()
@@ -301,7 +305,7 @@ impl Store {
 
     /// Records the values that a lock-only transaction sees on getting its locks. They cannot
     /// change before the other shards have their locks too.
-    fn look(&mut self, transaction: Transaction) {
+    fn record_locked_read(&mut self, transaction: Transaction) {
         let Some(work) = self.in_flight.get(&transaction) else {
             return;
         };
@@ -316,9 +320,13 @@ impl Store {
         let items: BTreeMap<_, _> = items.collect();
         let values = items.values().filter_map(|item| item.value.as_ref());
         let bytes = values.map(Bytes::len).sum();
-        let by = transaction;
-        self.seen.push_back(Seen { by, items, bytes });
-        let is_much = |seen: &VecDeque<Seen>| {
+        let owner = transaction;
+        self.seen.push_back(LockedRead {
+            owner,
+            items,
+            bytes,
+        });
+        let is_much = |seen: &VecDeque<LockedRead>| {
             seen.len() > SEEN_MAX || seen.iter().map(|seen| seen.bytes).sum::<usize>() > SEEN_BYTES
         };
         while is_much(&self.seen) {
@@ -337,16 +345,16 @@ impl Store {
     }
 
     /// Records a client's last call, and evicts the oldest client if there are too many.
-    fn record(&mut self, client: ClientId, (sequence, (by, refused)): (Sequence, CallResult)) {
-        let call = (sequence, (by, refused.as_ref().map(kept)));
-        let place = self
+    fn record(&mut self, client: ClientId, (sequence, (owner, refused)): (Sequence, CallResult)) {
+        let call = (sequence, (owner, refused.as_ref().map(kept)));
+        let position = self
             .recorded
             .last_key_value()
             .map_or(0, |(last, _)| last + 1);
-        if let Some((before, _)) = self.calls.insert(client, (place, call)) {
+        if let Some((before, _)) = self.calls.insert(client, (position, call)) {
             self.recorded.remove(&before);
         }
-        self.recorded.insert(place, client);
+        self.recorded.insert(position, client);
         if self.calls.len() > CLIENTS_MAX
             && let Some((_, oldest)) = self.recorded.pop_first()
         {
@@ -382,19 +390,19 @@ impl Store {
                 Step::Put { value, .. } => Some(value.clone()),
                 Step::Delete { .. } => None,
                 Step::Add { amount, .. } => Some(add(before().as_deref(), *amount)?),
-                Step::Append { value: more, .. } => {
+                Step::Append { value: suffix, .. } => {
                     // Copies the value only once, even if the transaction appends to it repeatedly.
-                    let whole = before().unwrap_or_default().try_into_mut();
-                    let mut whole = whole.unwrap_or_else(|stored| BytesMut::from(&*stored));
-                    whole.extend_from_slice(more);
-                    Some(whole.freeze())
+                    let buffer = before().unwrap_or_default().try_into_mut();
+                    let mut buffer = buffer.unwrap_or_else(|stored| BytesMut::from(&*stored));
+                    buffer.extend_from_slice(suffix);
+                    Some(buffer.freeze())
                 }
             };
             bytes = bytes + size(&value) - replaced;
-            let most = self.value_bytes_max;
+            let bytes_max = self.value_bytes_max;
             // A scan returns the key too.
-            let is_long = value.as_ref().is_some_and(|value| value.len() > most)
-                || size(&value) > most + most / 8;
+            let is_long = value.as_ref().is_some_and(|value| value.len() > bytes_max)
+                || size(&value) > bytes_max + bytes_max / 8;
             if is_long || bytes > WRITES_MAX {
                 return Err(refusal::TOO_LARGE);
             }
@@ -404,7 +412,7 @@ impl Store {
         Ok(written.collect())
     }
 
-    fn judge(&self, transaction: Transaction) -> Vote {
+    fn decide_vote(&self, transaction: Transaction) -> Vote {
         let refuse = |reason| Vote::No {
             reason: Bytes::from_static(reason),
         };
@@ -434,23 +442,23 @@ impl Store {
     /// Turns what the lock table decided into votes. A vote that releases locks may decide more transactions.
     fn settle(&mut self, mut verdicts: Vec<Verdict>, votes: &mut Votes) {
         while !verdicts.is_empty() {
-            let mut more = Vec::new();
+            let mut granted = Vec::new();
             for verdict in verdicts.drain(..) {
                 let (transaction, vote) = match verdict {
-                    Verdict::Granted(transaction) => (transaction, self.judge(transaction)),
+                    Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
                     Verdict::Refused(transaction) | Verdict::Wounded(transaction) => {
                         (transaction, locked())
                     }
                 };
                 if matches!(vote, Vote::Yes { .. }) {
-                    self.look(transaction);
+                    self.record_locked_read(transaction);
                 } else {
                     self.in_flight.remove(&transaction);
-                    self.locks.release(transaction, &mut more);
+                    self.locks.release(transaction, &mut granted);
                 }
                 votes.push((transaction, vote));
             }
-            verdicts = more;
+            verdicts = granted;
         }
     }
 
@@ -529,13 +537,13 @@ impl Resource for Store {
                 if let Some(encoder) = &mut self.encoder {
                     encoder.on_write(&key, &item);
                 }
-                let known = self.items.get_mut(&key);
-                self.cuts.overwrite(&key, known.as_deref());
+                let existing = self.items.get_mut(&key);
+                self.cuts.overwrite(&key, existing.as_deref());
                 self.item_bytes += stored_bytes(&key, &item);
-                match known {
-                    Some(known) => {
-                        self.item_bytes -= stored_bytes(&key, known);
-                        *known = item;
+                match existing {
+                    Some(existing) => {
+                        self.item_bytes -= stored_bytes(&key, existing);
+                        *existing = item;
                     }
                     // Copy the key too, which is never removed.
                     None => drop(self.items.insert(Bytes::copy_from_slice(&key), item)),

@@ -118,7 +118,7 @@ impl StoreService {
 fn split<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> Out<'_> {
     Out {
         requests: &mut out.requests,
-        answers: &mut out.answers,
+        responses: &mut out.answers,
     }
 }
 
@@ -142,13 +142,16 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 if let Some(run) = run {
                     let requests = &mut out.requests;
                     let mut hosted = Hosted::new(shard, self.shards, run, &self.limits, requests);
-                    hosted.members = self.manager.as_ref().and_then(|it| it.of(shard).cloned());
+                    hosted.members = self
+                        .manager
+                        .as_ref()
+                        .and_then(|manager| manager.group_of(shard).cloned());
                     #[cfg(feature = "faults")]
                     let hosted = hosted.with_fault(self.fault);
                     self.hosted.insert(shard, hosted);
                 }
             }
-            Event::Begun { shard } => self.gateway.begun(now, shard, &mut split(out)),
+            Event::Begun { shard } => self.gateway.on_shard_restarted(now, shard, &mut split(out)),
             Event::Members { shard, group } => {
                 if let Some(hosted) = self.hosted.get_mut(&shard) {
                     hosted.members = Some((*group).clone());
@@ -173,19 +176,19 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 if let Some(hosted) = self.hosted.get_mut(&shard) {
                     let machine = from;
                     hosted.pass(now, &mut out.requests);
-                    hosted.asked(Requester { machine, id }, body, &mut out.requests);
+                    hosted.on_request(Requester { machine, id }, body, &mut out.requests);
                 }
             }
             Event::Answered { id, body } => {
                 if let (Some(manager), Some(body)) = (&mut self.manager, &body) {
-                    manager.answered(now, id, body, &mut split(out));
+                    manager.on_reply(now, id, body, &mut split(out));
                 }
-                self.gateway.answered(now, id, body, &mut split(out));
+                self.gateway.on_reply(now, id, body, &mut split(out));
             }
             Event::HandedOver { leader } => {
                 if let Some(id) = self.handing_over.take() {
                     let failed = Answer::Refused(Refusal::TransferFailed);
-                    let done = |leader| Answer::Done(Manage::led_by(leader));
+                    let done = |leader| Answer::Done(Manage::encode_leader(leader));
                     out.answer(id, leader.map_or(failed, done));
                 }
             }
@@ -195,8 +198,8 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
     /// A transfer hands over all shards that this machine leads, which should be done before it
     /// stops. It cannot name a target, because each shard has its own leader. A membership change
     /// concerns one initial member and is applied to all of its shards.
-    fn manage(&mut self, now: Time, id: CallId, what: Manage, out: &mut Outbox<P>) {
-        let refusal = match what {
+    fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
+        let refusal = match request {
             Manage::Transfer(None) if self.hosted.is_empty() => Refusal::NotLeader(None),
             Manage::Transfer(None) if self.handing_over.is_some() => Refusal::ChangePending,
             Manage::Transfer(None) => {
@@ -256,6 +259,6 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         if let Some(manager) = &mut self.manager {
             manager.abandon(id);
         }
-        self.handing_over.take_if(|asked| *asked == id);
+        self.handing_over.take_if(|call_id| *call_id == id);
     }
 }

@@ -15,11 +15,11 @@ use crate::{
 use alloc::{format, string::String, vec, vec::Vec};
 
 /// A process crash and its downtime.
-pub(super) struct Death {
+pub(super) struct Outage {
     pub(super) kind: FaultKind,
-    pub(super) place: usize,
+    pub(super) node_index: usize,
     pub(super) keep: Option<Keep>,
-    pub(super) lasting: u64,
+    pub(super) duration: u64,
 }
 
 impl Faults {
@@ -27,13 +27,13 @@ impl Faults {
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
-        lasting: u64,
-        chance: &mut Chance,
+        duration: u64,
+        rng: &mut Chance,
     ) -> Result<(), Violation> {
-        let place = target(world, chance);
+        let node_index = target(world, rng);
         match kind {
             FaultKind::Drop | FaultKind::Dup | FaultKind::Reorder | FaultKind::Delay => {
-                self.network(world, kind, lasting, chance);
+                self.network(world, kind, duration, rng);
             }
             FaultKind::Cut
             | FaultKind::Isolate
@@ -41,92 +41,95 @@ impl Faults {
             | FaultKind::Mute
             | FaultKind::Star
             | FaultKind::Chain => {
-                let links = links(kind, world.nodes.len(), place, chance);
-                self.close(world, kind, lasting, links);
+                let links = links(kind, world.nodes.len(), node_index, rng);
+                self.close(world, kind, duration, links);
             }
             FaultKind::Kill => {
                 self.kill(
                     world,
-                    Death {
+                    Outage {
                         kind,
-                        place,
+                        node_index,
                         keep: None,
-                        lasting,
+                        duration,
                     },
-                    chance,
+                    rng,
                 )?;
             }
             FaultKind::Powerloss => {
-                for place in 0..world.nodes.len() {
-                    let lasting = lasting / 2 + chance.below(lasting);
+                for node_index in 0..world.nodes.len() {
+                    let duration = duration / 2 + rng.below(duration);
                     self.kill(
                         world,
-                        Death {
+                        Outage {
                             kind,
-                            place,
+                            node_index,
                             keep: None,
-                            lasting,
+                            duration,
                         },
-                        chance,
+                        rng,
                     )?;
                 }
             }
             FaultKind::Pause | FaultKind::Slow | FaultKind::Skew => {
-                self.hinder(world, kind, place, lasting, chance);
+                self.disturb_process(world, kind, node_index, duration, rng);
             }
-            _ => self.disk(world, kind, place, lasting, chance),
+            _ => self.disk(world, kind, node_index, duration, rng),
         }
         Ok(())
     }
 
     /// Pauses a process, slows it down, or changes the rate of its clock.
-    fn hinder(
+    fn disturb_process(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
-        place: usize,
-        lasting: u64,
-        chance: &mut Chance,
+        node_index: usize,
+        duration: u64,
+        rng: &mut Chance,
     ) {
-        let node = &mut world.nodes[place];
-        let (text, ending) = match kind {
+        let node = &mut world.nodes[node_index];
+        let (text, repair) = match kind {
             FaultKind::Pause if node.is_running() => {
                 node.paused += 1;
-                (format!("{kind}"), Repair::Resume(place))
+                (format!("{kind}"), Repair::Resume(node_index))
             }
             FaultKind::Slow if node.is_running() && node.slow == 0 => {
-                node.slow = chance.within(MILLI / 10..=20 * MILLI);
-                let by = Time::from_nanos(node.slow);
-                (format!("{kind} by {by}"), Repair::Speed(place))
+                node.slow = rng.within(MILLI / 10..=20 * MILLI);
+                let delay = Time::from_nanos(node.slow);
+                (format!("{kind} by {delay}"), Repair::Speed(node_index))
             }
             FaultKind::Skew => {
                 // Stay within the 5 % drift that leases tolerate.
-                let rate = Clock::RATE - 50_000 + chance.below(100_001);
-                world.skew(place, rate);
-                (format!("{kind} to {rate} millionths"), Repair::Clock(place))
+                let rate = Clock::RATE - 50_000 + rng.below(100_001);
+                world.skew(node_index, rate);
+                (
+                    format!("{kind} to {rate} millionths"),
+                    Repair::Clock(node_index),
+                )
             }
             _ => return,
         };
-        world.note(Some(place), || fault(text));
+        world.note(Some(node_index), || fault(text));
         self.count(kind);
-        self.end(world, lasting, ending);
+        self.end(world, duration, repair);
     }
 
     fn disk(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
-        place: usize,
-        lasting: u64,
-        chance: &mut Chance,
+        node_index: usize,
+        duration: u64,
+        rng: &mut Chance,
     ) {
-        let node = &mut world.nodes[place];
-        let ending = match kind {
+        let node = &mut world.nodes[node_index];
+        let repair = match kind {
             FaultKind::Torn | FaultKind::Lost if node.trap == 0 => {
                 // The critical moment is just after a batch, when messages have been sent but
                 // records are not yet durable. The fault is armed now, and counted when it fires.
-                node.trap = chance.within(1..=4) as u32;
-                self.traps.push((place, kind, lasting));
+                node.trap = rng.within(1..=4) as u32;
+                self.traps.push((node_index, kind, duration));
                 return;
             }
             FaultKind::Eio if node.is_running() => {
@@ -140,23 +143,23 @@ impl Faults {
                 // The storage layer rejects such a disk, so the node never restarts.
                 self.budget -= 1;
                 node.disk.damage = Some(kind);
-                world.crash(place, None);
+                world.crash(node_index, None);
                 None
             }
             FaultKind::Enospc if !node.disk.full => {
                 node.disk.full = true;
-                Some(Repair::Room(place))
+                Some(Repair::Room(node_index))
             }
-            FaultKind::Slowdisk if node.disk.slower == 0 => {
-                node.disk.slower = chance.within(MILLI..=200 * MILLI);
-                Some(Repair::Disk(place))
+            FaultKind::Slowdisk if node.disk.extra_latency == 0 => {
+                node.disk.extra_latency = rng.within(MILLI..=200 * MILLI);
+                Some(Repair::Disk(node_index))
             }
             _ => return,
         };
-        world.note(Some(place), || fault(format!("{kind}")));
+        world.note(Some(node_index), || fault(format!("{kind}")));
         self.count(kind);
-        if let Some(ending) = ending {
-            self.end(world, lasting, ending);
+        if let Some(repair) = repair {
+            self.end(world, duration, repair);
         }
     }
 
@@ -164,41 +167,41 @@ impl Faults {
         &mut self,
         world: &mut Environment,
         kind: FaultKind,
-        lasting: u64,
-        chance: &mut Chance,
+        duration: u64,
+        rng: &mut Chance,
     ) {
         let config = &mut world.network.config;
         match kind {
             FaultKind::Drop => {
                 // Dropping all messages of one kind finds bugs that uniform loss does not.
-                config.only = if chance.one_in(1, 3) {
-                    chance.pick(&world.kinds)
+                config.only = if rng.one_in(1, 3) {
+                    rng.pick(&world.kinds)
                 } else {
                     None
                 };
-                let most = if config.only.is_some() {
+                let upper_bound = if config.only.is_some() {
                     1_000_000
                 } else {
                     300_000
                 };
-                config.drop = Rate(chance.within(10_000..=most) as u32);
+                config.drop = Rate(rng.within(10_000..=upper_bound) as u32);
             }
             FaultKind::Dup => {
-                config.dup = Rate(chance.within(10_000..=500_000) as u32);
+                config.dup = Rate(rng.within(10_000..=500_000) as u32);
                 // A duplicate usually arrives soon, but sometimes long after its term or ballot has
                 // ended.
-                let most = if chance.one_in(1, 3) { 5_000 } else { 20 };
-                config.echo = chance.within(MILLI..=most * MILLI);
+                let upper_bound = if rng.one_in(1, 3) { 5_000 } else { 20 };
+                config.echo = rng.within(MILLI..=upper_bound * MILLI);
             }
-            FaultKind::Reorder => config.reorder = Rate(chance.within(10_000..=500_000) as u32),
+            FaultKind::Reorder => config.reorder = Rate(rng.within(10_000..=500_000) as u32),
             _ => {
-                config.slower = chance.within(2..=30);
+                config.slower = rng.within(2..=30);
                 if let (Some(a), Some(b)) = (
                     world.members.position(NodeId(1)),
-                    chance.pick(&(0..world.nodes.len()).collect::<Vec<_>>()),
+                    rng.pick(&(0..world.nodes.len()).collect::<Vec<_>>()),
                 ) && a != b
                 {
-                    let until = world.now + lasting;
+                    let until = world.now + duration;
                     world.network.clog(a, b, until);
                 }
             }
@@ -215,14 +218,14 @@ impl Faults {
             config.slower
         );
         world.note(None, || fault(text));
-        self.end(world, lasting, Repair::Network(kind));
+        self.end(world, duration, Repair::Network(kind));
     }
 
     pub(super) fn close(
         &mut self,
         world: &mut dyn AnyWorld,
         kind: FaultKind,
-        lasting: u64,
+        duration: u64,
         links: Vec<(usize, usize)>,
     ) {
         if links.is_empty() {
@@ -239,14 +242,14 @@ impl Faults {
             world.network.close(*from, *to);
         }
         world.note(None, || {
-            let id = |place: &usize| world_name(*place);
+            let id = |node_index: &usize| world_name(*node_index);
             let links: Vec<_> = links
                 .iter()
                 .map(|(a, b)| format!("{}→{}", id(a), id(b)))
                 .collect();
             fault(format!("{kind} closes {}", links.join(" ")))
         });
-        self.end(world, lasting, Repair::Open(links));
+        self.end(world, duration, Repair::Open(links));
     }
 
     /// Crashes a node and counts the fault. `torn` and `lost` are instead counted by what the disk
@@ -254,27 +257,27 @@ impl Faults {
     pub(super) fn kill(
         &mut self,
         world: &mut dyn AnyWorld,
-        death: Death,
-        chance: &mut Chance,
+        death: Outage,
+        rng: &mut Chance,
     ) -> Result<(), Violation> {
-        let Death {
+        let Outage {
             kind,
-            place,
+            node_index,
             keep,
-            lasting,
+            duration,
         } = death;
-        if !world.crash(place, keep) {
+        if !world.crash(node_index, keep) {
             return Ok(());
         }
         if !matches!(kind, FaultKind::Torn | FaultKind::Lost) {
             self.count(kind);
         }
-        self.end(world, lasting, Repair::Restart(place));
+        self.end(world, duration, Repair::Restart(node_index));
         // Notify a random subset of the peers.
-        let gone = world.nodes[place].id;
+        let lost_node = world.nodes[node_index].id;
         for other in 0..world.nodes.len() {
-            if other != place && chance.one_in(1, 2) && world.nodes[other].is_running() {
-                world.report_unreachable(other, gone)?;
+            if other != node_index && rng.one_in(1, 2) && world.nodes[other].is_running() {
+                world.report_unreachable(other, lost_node)?;
             }
         }
         Ok(())
@@ -285,28 +288,33 @@ pub(super) fn fault(text: String) -> What {
     What::Fault(text)
 }
 
-fn world_name(place: usize) -> String {
-    trace::name(NodeId(place as u16 + 1))
+fn world_name(node_index: usize) -> String {
+    trace::name(NodeId(node_index as u16 + 1))
 }
 
 /// The links that a fault of this kind closes.
-fn links(kind: FaultKind, count: usize, place: usize, chance: &mut Chance) -> Vec<(usize, usize)> {
+fn links(
+    kind: FaultKind,
+    count: usize,
+    node_index: usize,
+    rng: &mut Chance,
+) -> Vec<(usize, usize)> {
     if count < 2 {
         return Vec::new();
     }
     if kind == FaultKind::Cut {
-        let other = (place + 1 + chance.below(count as u64 - 1) as usize) % count;
-        return vec![(place, other), (other, place)];
+        let other = (node_index + 1 + rng.below(count as u64 - 1) as usize) % count;
+        return vec![(node_index, other), (other, node_index)];
     }
     // `isolate` separates one node, or a part of the cluster, from the rest.
-    let side = 1 + chance.below(count as u64 / 2) as usize;
-    let inside = |node: usize| (node + count - place) % count < side;
+    let side = 1 + rng.below(count as u64 / 2) as usize;
+    let is_inside = |node: usize| (node + count - node_index) % count < side;
     pairs(count)
         .filter(|(from, to)| match kind {
-            FaultKind::Isolate => inside(*from) != inside(*to),
-            FaultKind::Deaf => *to == place,
-            FaultKind::Mute => *from == place,
-            FaultKind::Star => *from != place && *to != place,
+            FaultKind::Isolate => is_inside(*from) != is_inside(*to),
+            FaultKind::Deaf => *to == node_index,
+            FaultKind::Mute => *from == node_index,
+            FaultKind::Star => *from != node_index && *to != node_index,
             _ => from.abs_diff(*to) > 1,
         })
         .collect()
@@ -319,12 +327,12 @@ fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
 }
 
 /// Picks the leader half of the time, and otherwise a random node.
-fn target(world: &dyn AnyWorld, chance: &mut Chance) -> usize {
-    let any = chance.below(world.nodes.len() as u64) as usize;
-    if chance.one_in(1, 2) {
-        return any;
+fn target(world: &dyn AnyWorld, rng: &mut Chance) -> usize {
+    let random_node = rng.below(world.nodes.len() as u64) as usize;
+    if rng.one_in(1, 2) {
+        return random_node;
     }
-    leader(world).unwrap_or(any)
+    leader(world).unwrap_or(random_node)
 }
 
 /// The node that most running nodes consider the leader.
@@ -332,14 +340,14 @@ pub(crate) fn leader(world: &dyn AnyWorld) -> Option<usize> {
     let mut votes = vec![0; world.nodes.len()];
     for node in 0..world.nodes.len() {
         if let Some(leader) = world.leader_at(node)
-            && let Some(place) = world.members.position(leader)
+            && let Some(node_index) = world.members.position(leader)
         {
-            votes[place] += 1;
+            votes[node_index] += 1;
         }
     }
     (0..votes.len())
-        .max_by_key(|place| votes[*place])
-        .filter(|place| votes[*place] > 0)
+        .max_by_key(|node_index| votes[*node_index])
+        .filter(|node_index| votes[*node_index] > 0)
 }
 
 #[cfg(test)]
@@ -349,10 +357,10 @@ mod tests {
 
     #[test]
     fn a_node_alone_has_no_link_that_could_be_cut() {
-        let mut chance = Chance::new(1, 1);
+        let mut rng = Chance::new(1, 1);
         for kind in KINDS {
-            assert_eq!(links(*kind, 1, 0, &mut chance), [], "{kind}");
+            assert_eq!(links(*kind, 1, 0, &mut rng), [], "{kind}");
         }
-        assert_eq!(links(FaultKind::Cut, 2, 0, &mut chance), [(0, 1), (1, 0)]);
+        assert_eq!(links(FaultKind::Cut, 2, 0, &mut rng), [(0, 1), (1, 0)]);
     }
 }

@@ -8,7 +8,7 @@
 mod inject;
 
 pub(crate) use inject::leader;
-use inject::{Death, fault};
+use inject::{Outage, fault};
 
 use super::{
     chance::Chance,
@@ -58,10 +58,10 @@ struct Source {
     /// Mean time until the first injection.
     first: u64,
     /// Mean time between injections.
-    every: u64,
+    mean_interval: u64,
     /// Mean time until a fault heals.
-    lasting: u64,
-    chance: Chance,
+    mean_duration: u64,
+    rng: Chance,
 }
 
 /// The action that heals a fault.
@@ -87,7 +87,7 @@ pub(crate) struct Faults {
     traps: Vec<(usize, FaultKind, u64)>,
     restarts: Chance,
     /// How long some faults must last after the last operation to do harm.
-    pub(crate) lingers: Duration,
+    pub(crate) min_linger: Duration,
     pub(crate) fired: BTreeMap<FaultKind, u64>,
 }
 
@@ -106,7 +106,7 @@ impl Callback {
     pub(crate) fn word(self) -> u64 {
         let (tag, low) = match self {
             Self::Inject(source) => (1u64, u64::from(source)),
-            Self::End(ending) => (2, u64::from(ending)),
+            Self::End(repair_index) => (2, u64::from(repair_index)),
             Self::Client(client) => (3, u64::from(client)),
             Self::Timeout(client, call) => (4, u64::from(client) << 32 | u64::from(call)),
             Self::Deadline(phase) => (5, u64::from(phase)),
@@ -131,24 +131,24 @@ impl Callback {
 impl Faults {
     pub(crate) fn draw(seed: u64, kinds: &[FaultKind], budget: usize) -> Self {
         let mut shape = Chance::new(seed, purpose::FAULT);
-        let temper = shape.below(10);
+        let severity = shape.below(10);
         let mut sources = Vec::new();
         for (i, &kind) in KINDS.iter().enumerate() {
-            let mut chance = Chance::new(seed, purpose::FAULT + 1 + i as u64);
-            let on = match temper {
+            let mut rng = Chance::new(seed, purpose::FAULT + 1 + i as u64);
+            let is_enabled = match severity {
                 0 => false,
-                1..=6 => chance.one_in(2, 5),
+                1..=6 => rng.one_in(2, 5),
                 _ => true,
             };
-            let every = chance.within(100 * MILLI..=4_000 * MILLI);
-            let lasting = chance.within(5 * MILLI..=1_500 * MILLI);
-            if on && kinds.contains(&kind) {
+            let interval = rng.within(100 * MILLI..=4_000 * MILLI);
+            let duration = rng.within(5 * MILLI..=1_500 * MILLI);
+            if is_enabled && kinds.contains(&kind) {
                 sources.push(Source {
                     kind,
-                    first: every,
-                    every,
-                    lasting,
-                    chance,
+                    first: interval,
+                    mean_interval: interval,
+                    mean_duration: duration,
+                    rng,
                 });
             }
         }
@@ -159,20 +159,21 @@ impl Faults {
             frozen: false,
             traps: Vec::new(),
             restarts: shape,
-            lingers: Duration::ZERO,
+            min_linger: Duration::ZERO,
             fired: BTreeMap::new(),
         }
     }
 
-    /// Makes faults of `kinds` begin early and last longer than `least`, with as much time between them.
-    pub(crate) fn prolong(&mut self, kinds: &[FaultKind], least: Duration) {
-        let nanos = u64::try_from(least.as_nanos()).unwrap_or(u64::MAX);
+    /// Makes faults of `kinds` begin early and last longer than `minimum`, with as much time
+    /// between them.
+    pub(crate) fn prolong(&mut self, kinds: &[FaultKind], minimum: Duration) {
+        let nanos = u64::try_from(minimum.as_nanos()).unwrap_or(u64::MAX);
         for source in &mut self.sources {
             if kinds.contains(&source.kind) {
                 source.first /= 8;
-                source.every = source.every.saturating_add(nanos);
-                source.lasting = source.lasting.saturating_add(nanos);
-                self.lingers = least;
+                source.mean_interval = source.mean_interval.saturating_add(nanos);
+                source.mean_duration = source.mean_duration.saturating_add(nanos);
+                self.min_linger = minimum;
             }
         }
     }
@@ -187,8 +188,8 @@ impl Faults {
 
     pub(crate) fn begin(&mut self, world: &mut dyn AnyWorld) {
         for (i, source) in self.sources.iter_mut().enumerate() {
-            let at = Time::from_nanos(world.now + source.chance.exponential(source.first));
-            world.call_at(at, Callback::Inject(i as u32).word());
+            let due_at = Time::from_nanos(world.now + source.rng.exponential(source.first));
+            world.call_at(due_at, Callback::Inject(i as u32).word());
         }
     }
 
@@ -196,9 +197,9 @@ impl Faults {
         *self.fired.entry(kind).or_default() += 1;
     }
 
-    fn end(&mut self, world: &mut Environment, after: u64, ending: Repair) {
+    fn end(&mut self, world: &mut Environment, after: u64, repair: Repair) {
         let callback = Callback::End(self.repairs.len() as u32);
-        self.repairs.push(Some(ending));
+        self.repairs.push(Some(repair));
         world.call_at(Time::from_nanos(world.now + after.max(1)), callback.word());
     }
 
@@ -210,13 +211,13 @@ impl Faults {
         let Some(source) = self.sources.get_mut(index as usize) else {
             return Ok(());
         };
-        let (kind, mut chance) = (source.kind, source.chance.clone());
-        let again = Time::from_nanos(world.now + MILLI + chance.exponential(source.every));
+        let (kind, mut rng) = (source.kind, source.rng.clone());
+        let next_at = Time::from_nanos(world.now + MILLI + rng.exponential(source.mean_interval));
         // A minimum, so that a state lasts long enough to matter.
-        let lasting = source.lasting / 4 + chance.exponential(source.lasting);
-        world.call_at(again, Callback::Inject(index).word());
-        let result = self.apply(world, kind, lasting, &mut chance);
-        self.sources[index as usize].chance = chance;
+        let duration = source.mean_duration / 4 + rng.exponential(source.mean_duration);
+        world.call_at(next_at, Callback::Inject(index).word());
+        let result = self.apply(world, kind, duration, &mut rng);
+        self.sources[index as usize].rng = rng;
         result
     }
 
@@ -224,37 +225,35 @@ impl Faults {
     pub(crate) fn trapped(
         &mut self,
         world: &mut dyn AnyWorld,
-        place: usize,
+        node_index: usize,
     ) -> Result<(), Violation> {
-        let Some(at) = self.traps.iter().position(|(trap, ..)| *trap == place) else {
+        let Some(position) = self.traps.iter().position(|(trap, ..)| *trap == node_index) else {
             return Ok(());
         };
-        let (_, kind, lasting) = self.traps.swap_remove(at);
+        let (_, kind, duration) = self.traps.swap_remove(position);
         if self.frozen {
             return Ok(());
         }
-        let mut chance = self.restarts.clone();
-        let pending = world.nodes[place].disk.pending();
+        let mut rng = self.restarts.clone();
+        let pending = world.nodes[node_index].disk.pending();
         let keep = match kind {
-            FaultKind::Torn => {
-                Keep::Torn(chance.within(pending.min(1)..=pending.saturating_sub(1)))
-            }
+            FaultKind::Torn => Keep::Torn(rng.within(pending.min(1)..=pending.saturating_sub(1))),
             _ => Keep::Synced,
         };
         // Half of the time, restart the node while its messages are still in flight.
-        let lasting = if chance.one_in(1, 2) {
-            lasting
+        let duration = if rng.one_in(1, 2) {
+            duration
         } else {
-            chance.within(1..=5 * MILLI)
+            rng.within(1..=5 * MILLI)
         };
-        let death = Death {
+        let death = Outage {
             kind,
-            place,
+            node_index,
             keep: Some(keep),
-            lasting,
+            duration,
         };
-        let result = self.kill(world, death, &mut chance);
-        self.restarts = chance;
+        let result = self.kill(world, death, &mut rng);
+        self.restarts = rng;
         result
     }
 
@@ -263,61 +262,65 @@ impl Faults {
     pub(crate) fn shortened(
         &mut self,
         world: &mut dyn AnyWorld,
-        place: usize,
+        node_index: usize,
     ) -> Result<(), Violation> {
         if self.frozen || !self.is_on(FaultKind::Kill) || !self.restarts.one_in(1, 4) {
             return Ok(());
         }
-        let mut chance = self.restarts.clone();
-        let death = Death {
+        let mut rng = self.restarts.clone();
+        let death = Outage {
             kind: FaultKind::Kill,
-            place,
+            node_index,
             keep: None,
-            lasting: chance.within(MILLI..=5 * MILLI),
+            duration: rng.within(MILLI..=5 * MILLI),
         };
-        let result = self.kill(world, death, &mut chance);
-        self.restarts = chance;
+        let result = self.kill(world, death, &mut rng);
+        self.restarts = rng;
         result
     }
 
     /// Sometimes isolates a readmitted node while it replays a membership that refers to its
     /// earlier disk. That state is brief unless the node loses its leader.
-    pub(crate) fn replays(&mut self, world: &mut dyn AnyWorld, place: usize) {
+    pub(crate) fn replays(&mut self, world: &mut dyn AnyWorld, node_index: usize) {
         if self.frozen || !self.is_on(FaultKind::Isolate) || !self.restarts.one_in(1, 3) {
             return;
         }
-        let others = (0..world.nodes.len()).filter(|other| *other != place);
-        let links = others.flat_map(|other| [(place, other), (other, place)]);
-        let lasting = self.restarts.within(100 * MILLI..=1_500 * MILLI);
-        self.close(world, FaultKind::Isolate, lasting, links.collect());
+        let others = (0..world.nodes.len()).filter(|other| *other != node_index);
+        let links = others.flat_map(|other| [(node_index, other), (other, node_index)]);
+        let duration = self.restarts.within(100 * MILLI..=1_500 * MILLI);
+        self.close(world, FaultKind::Isolate, duration, links.collect());
     }
 
     /// Schedules the restart of a node that has stopped by itself.
-    pub(crate) fn stopped(&mut self, world: &mut dyn AnyWorld, place: usize, kind: FaultKind) {
+    pub(crate) fn stopped(&mut self, world: &mut dyn AnyWorld, node_index: usize, kind: FaultKind) {
         self.count(kind);
         if !self.frozen {
             let after = self.restarts.within(MILLI..=1_000 * MILLI);
-            self.end(world, after, Repair::Restart(place));
+            self.end(world, after, Repair::Restart(node_index));
         }
     }
 
     /// A fault heals.
-    pub(crate) fn ended(&mut self, world: &mut dyn AnyWorld, index: u32) -> Result<(), Violation> {
+    pub(crate) fn on_healed(
+        &mut self,
+        world: &mut dyn AnyWorld,
+        index: u32,
+    ) -> Result<(), Violation> {
         if self.frozen {
             return Ok(());
         }
-        let Some(ending) = self.repairs.get_mut(index as usize).and_then(Option::take) else {
+        let Some(repair) = self.repairs.get_mut(index as usize).and_then(Option::take) else {
             return Ok(());
         };
-        match ending {
-            Repair::Restart(place) => {
-                if world.start(place)? {
+        match repair {
+            Repair::Restart(node_index) => {
+                if world.start(node_index)? {
                     self.count(FaultKind::Restart);
                 }
             }
-            Repair::Resume(place) => {
-                world.note(Some(place), || fault("resumes".into()));
-                world.resume(place)?;
+            Repair::Resume(node_index) => {
+                world.note(Some(node_index), || fault("resumes".into()));
+                world.resume(node_index)?;
             }
             Repair::Open(links) => {
                 for (from, to) in links {
@@ -333,13 +336,15 @@ impl Faults {
                     _ => config.slower = 1,
                 }
             }
-            Repair::Speed(place) => world.nodes[place].slow = 0,
-            Repair::Clock(place) => world.skew(place, Clock::RATE),
-            Repair::Room(place) => {
-                world.note(Some(place), || fault("the disk has space again".into()));
-                world.make_room(place);
+            Repair::Speed(node_index) => world.nodes[node_index].slow = 0,
+            Repair::Clock(node_index) => world.skew(node_index, Clock::RATE),
+            Repair::Room(node_index) => {
+                world.note(Some(node_index), || {
+                    fault("the disk has space again".into())
+                });
+                world.make_room(node_index);
             }
-            Repair::Disk(place) => world.nodes[place].disk.slower = 0,
+            Repair::Disk(node_index) => world.nodes[node_index].disk.extra_latency = 0,
         }
         Ok(())
     }
@@ -352,19 +357,19 @@ impl Faults {
     ) -> Result<(), Violation> {
         self.frozen = true;
         world.crashes = None;
-        world.network.shelter(core);
-        for &place in core {
-            let node = &mut world.nodes[place];
+        world.network.protect(core);
+        for &node_index in core {
+            let node = &mut world.nodes[node_index];
             node.slow = 0;
-            node.disk.slower = 0;
+            node.disk.extra_latency = 0;
             node.disk.fails = false;
-            world.skew(place, Clock::RATE);
-            world.make_room(place);
-            if world.nodes[place].paused > 0 {
-                world.nodes[place].paused = 1;
-                world.resume(place)?;
+            world.skew(node_index, Clock::RATE);
+            world.make_room(node_index);
+            if world.nodes[node_index].paused > 0 {
+                world.nodes[node_index].paused = 1;
+                world.resume(node_index)?;
             }
-            world.start(place)?;
+            world.start(node_index)?;
         }
         Ok(())
     }

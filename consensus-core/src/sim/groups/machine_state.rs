@@ -21,7 +21,7 @@ pub(super) struct MachineState {
 
 impl MachineState {
     /// The machine's state as one of its replicas sees it.
-    pub(super) fn of(node: &Node) -> Self {
+    pub(super) fn from_node(node: &Node) -> Self {
         Self {
             is_up: node.is_up,
             is_held: node.is_held,
@@ -29,22 +29,22 @@ impl MachineState {
             slow: node.slow,
             clock_rate: node.clock.rate(),
             is_full: node.disk.full,
-            slower_syncs: node.disk.slower,
+            slower_syncs: node.disk.extra_latency,
             damage: node.disk.damage,
         }
     }
 
-    /// Applies this state to the replica at `place` of `world`, whose records are durable up to
-    /// `synced`.
-    pub(super) fn impose(
+    /// Applies this state to the replica at `node_index` of `world`, whose records are durable up
+    /// to `synced`.
+    pub(super) fn apply_to(
         self,
         world: &mut dyn AnyWorld,
-        place: usize,
+        node_index: usize,
         synced: Lsn,
     ) -> Result<(), Violation> {
-        let node = &mut world.nodes[place];
-        let before = Self::of(node);
-        (node.slow, node.disk.slower) = (self.slow, self.slower_syncs);
+        let node = &mut world.nodes[node_index];
+        let before = Self::from_node(node);
+        (node.slow, node.disk.extra_latency) = (self.slow, self.slower_syncs);
         node.paused = node.paused.max(self.paused);
         (node.disk.damage, node.is_held) = (self.damage, self.is_held);
         node.disk.full |= self.is_full;
@@ -52,22 +52,22 @@ impl MachineState {
         if !self.is_up {
             // The group in which the crash began has counted it.
             let counted = world.losses;
-            world.crash(place, Some(Keep::Torn(covered)));
+            world.crash(node_index, Some(Keep::Torn(covered)));
             world.losses = counted;
         } else if !before.is_up {
-            world.start(place)?;
+            world.start(node_index)?;
         } else if covered > 0 {
             node.disk.cover(synced);
-            world.synced(place, synced)?;
+            world.synced(node_index, synced)?;
         }
-        if world.nodes[place].clock.rate() != self.clock_rate {
-            world.skew(place, self.clock_rate);
+        if world.nodes[node_index].clock.rate() != self.clock_rate {
+            world.skew(node_index, self.clock_rate);
         }
         if before.is_full && !self.is_full {
-            world.make_room(place);
+            world.make_room(node_index);
         }
         for _ in self.paused..before.paused {
-            world.resume(place)?;
+            world.resume(node_index)?;
         }
         Ok(())
     }

@@ -38,9 +38,9 @@ pub(super) fn run_hosts(
     operation: Option<&Operation>,
 ) -> (Outcome, Operated) {
     let (mut shape, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
-    let usual = draw_nodes(&mut shape, settings);
-    let (count, nodes) = operation.map_or((usual, usual), |it| {
-        it.draw_nodes(seed, settings, contract, usual)
+    let default_count = draw_nodes(&mut shape, settings);
+    let (count, nodes) = operation.map_or((default_count, default_count), |operation| {
+        operation.draw_nodes(seed, settings, contract, default_count)
     });
     let mut outcome = Outcome {
         seed,
@@ -54,8 +54,8 @@ pub(super) fn run_hosts(
         );
     }
     let (initial_members, members) =
-        match first_nodes(count).and_then(|it| Ok((it, first_nodes(nodes)?))) {
-            Ok(both) => both,
+        match first_nodes(count).and_then(|all_members| Ok((all_members, first_nodes(nodes)?))) {
+            Ok(member_sets) => member_sets,
             Err(e) => return refuse(outcome, &e),
         };
     let world_config = draw_world(&mut shape);
@@ -63,14 +63,14 @@ pub(super) fn run_hosts(
     // Only the operators know which disks their groups can afford to lose.
     let needed = operation.map_or_else(|| subject.needed(&members), |_| nodes);
     let budget = members.count().saturating_sub(needed);
-    let faults = draw_faults(seed, settings, drawn.outside, budget);
+    let faults = draw_faults(seed, settings, drawn.excluded_faults, budget);
     outcome.drawn = describe(&drawn.options, &world_config, &faults);
-    let mut chance = Chance::new(seed, purpose::GROUPS);
+    let mut rng = Chance::new(seed, purpose::GROUPS);
     // Quiescence needs liveness probes, whose timeout comes from the algorithm.
-    let quiesce_after = drawn.timeouts.as_ref().map(|_| chance.below(4) as u8);
+    let quiesce_after = drawn.timeouts.as_ref().map(|_| rng.below(4) as u8);
     let mut all = Vec::new();
     for group in 0..groups {
-        let own_seed = chance.bits();
+        let own_seed = rng.bits();
         let plan = WorldPlan {
             seed: own_seed,
             initial_members: &initial_members,
@@ -79,10 +79,10 @@ pub(super) fn run_hosts(
             group: Some(GroupId(group.into())),
         };
         let (mut world, operator) = match set_up(subject, plan, operation) {
-            Ok(both) => both,
+            Ok(member_sets) => member_sets,
             Err(e) => return refuse(outcome, &e),
         };
-        world.loses = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
+        world.crash_damage = (faults.is_on(FaultKind::Lost), faults.is_on(FaultKind::Torn));
         world.trace = settings.trace.then(Vec::new);
 
         world.quiesce_after = quiesce_after;
@@ -97,18 +97,21 @@ pub(super) fn run_hosts(
             operation.pace(own_seed, &mut clients);
         }
         // Let some groups quiesce between operations while others keep the disk busy.
-        clients.think <<= chance.below(4);
-        let calm = Faults::draw(seed, &[], 0);
-        let mut phases = Phases::new(world, calm, workload, clients, needed);
+        clients.think_time <<= rng.below(4);
+        let no_faults = Faults::draw(seed, &[], 0);
+        let mut phases = Phases::new(world, no_faults, workload, clients, needed);
         phases.operator = operator;
         all.push(phases);
     }
-    let mut hosts = Hosts::new(all, faults, chance);
-    let whole = || hosts.whole(seed, settings, &mut outcome);
-    let result = catch_unwind(AssertUnwindSafe(whole));
+    let mut hosts = Hosts::new(all, faults, rng);
+    let run_all = || hosts.run_all(seed, settings, &mut outcome);
+    let result = catch_unwind(AssertUnwindSafe(run_all));
     let violation = result.unwrap_or_else(|panic| Err(violation_of(panic)));
     let mut operated = Operated::default();
-    let operators = hosts.groups.iter().filter_map(|it| it.operator.as_ref());
+    let operators = hosts
+        .groups
+        .iter()
+        .filter_map(|group| group.operator.as_ref());
     operators.for_each(|operator| operated.add(&operator.done));
     (hosts.finish(violation.err(), outcome), operated)
 }
@@ -124,26 +127,26 @@ struct Hosts<'a> {
     /// Groups that have changed, and whose faults, clients and neighbours have yet to react.
     changed: VecDeque<usize>,
     /// The group whose turn it is, or was last.
-    turn: Option<usize>,
+    current_group: Option<usize>,
     now: Time,
-    chance: Chance,
+    rng: Chance,
     trace: Vec<TraceEvent>,
     /// The group of the last event in the trace.
     traced: Option<usize>,
 }
 
 impl<'a> Hosts<'a> {
-    fn new(groups: Vec<Phases<'a>>, faults: Faults, chance: Chance) -> Self {
-        let machine = |node| (MachineState::of(node), SharedLog::new(groups.len()));
+    fn new(groups: Vec<Phases<'a>>, faults: Faults, rng: Chance) -> Self {
+        let machine = |node| (MachineState::from_node(node), SharedLog::new(groups.len()));
         Self {
             machines: groups[0].world.nodes.iter().map(machine).collect(),
             losses: alloc::vec![(0, 0); groups.len()],
             groups,
             faults,
             changed: VecDeque::new(),
-            turn: None,
+            current_group: None,
             now: Time::default(),
-            chance,
+            rng,
             trace: Vec::new(),
             traced: None,
         }
@@ -151,7 +154,7 @@ impl<'a> Hosts<'a> {
 
     /// Runs all groups through the phases in lockstep, and adds the checks of their histories to
     /// `outcome`.
-    fn whole(
+    fn run_all(
         &mut self,
         seed: u64,
         settings: &Settings,
@@ -159,19 +162,19 @@ impl<'a> Hosts<'a> {
     ) -> Result<(), Violation> {
         let count = self.groups.len();
         for group in 0..count {
-            let later = (count - 1 - group) as u64;
+            let later_groups = (count - 1 - group) as u64;
             let share = Settings {
-                operations: (settings.operations + later) / count as u64,
+                operations: (settings.operations + later_groups) / count as u64,
                 ..settings.clone()
             };
-            self.turn = Some(group);
-            self.groups[group].begin(self.chance.bits(), &share)?;
+            self.current_group = Some(group);
+            self.groups[group].begin(self.rng.bits(), &share)?;
             self.end_turn(group);
         }
         self.faults.begin(&mut *self.groups[0].world);
         self.until(Phase::Lingering)?;
         let first = &self.groups[0];
-        let has_quorums = |core: &[usize]| self.groups.iter().all(|it| it.has_quorums(core));
+        let has_quorums = |core: &[usize]| self.groups.iter().all(|group| group.has_quorums(core));
         let core = match first.operator {
             Some(_) => choose_core(seed, first.intact(), &has_quorums),
             None => first.draw_core(seed),
@@ -181,8 +184,8 @@ impl<'a> Hosts<'a> {
         })?;
         self.until(Phase::Over)?;
         for (group, phases) in self.groups.iter_mut().enumerate() {
-            self.turn = Some(group);
-            for (property, checks) in phases.judge(settings)? {
+            self.current_group = Some(group);
+            for (property, checks) in phases.check_run(settings)? {
                 *outcome.checks.entry(property).or_default() += checks;
             }
         }
@@ -197,16 +200,18 @@ impl<'a> Hosts<'a> {
     ) -> Result<(), Violation> {
         // The other machines go down in all groups together, with one prefix of the shared log.
         let is_operated = self.groups[0].operator.is_some();
-        for place in (0..self.machines.len()).filter(|it| is_operated && !core.contains(it)) {
-            self.hold(0, place)?;
+        for node_index in
+            (0..self.machines.len()).filter(|node_index| is_operated && !core.contains(node_index))
+        {
+            self.hold(0, node_index)?;
         }
-        (0..self.groups.len()).try_for_each(|group| self.with(group, heal))
+        (0..self.groups.len()).try_for_each(|group| self.run_turn(group, heal))
     }
 
     /// Takes a machine down and keeps it down, in `group` and then in all others.
-    fn hold(&mut self, group: usize, place: usize) -> Result<(), Violation> {
-        self.with(group, &mut |phases| {
-            phases.world.hold(place);
+    fn hold(&mut self, group: usize, node_index: usize) -> Result<(), Violation> {
+        self.run_turn(group, &mut |phases| {
+            phases.world.hold(node_index);
             Ok(())
         })?;
         self.spread(group)
@@ -216,15 +221,15 @@ impl<'a> Hosts<'a> {
     fn serve_operator(&mut self, group: usize) -> Result<(), Violation> {
         let count = self.groups.len();
         match self.groups[group].machine_request.take() {
-            Some(MachineRequest::LoseDisk(place)) => {
-                if !self.groups.iter().all(|it| it.can_spare(place)) {
+            Some(MachineRequest::LoseDisk(node_index)) => {
+                if !self.groups.iter().all(|group| group.can_spare(node_index)) {
                     return Ok(());
                 }
-                self.hold(group, place)?;
+                self.hold(group, node_index)?;
                 for other in 0..count {
-                    self.with(other, &mut |phases| phases.lose_disk(place))?;
+                    self.run_turn(other, &mut |phases| phases.lose_disk(node_index))?;
                 }
-                self.change(group, &mut |world| world.release(place))
+                self.change(group, &mut |world| world.release(node_index))
             }
             Some(MachineRequest::HealAll) => {
                 let all = self.groups[group].intact();
@@ -242,10 +247,10 @@ impl<'a> Hosts<'a> {
         while self.groups.iter().any(|group| group.phase < phase) {
             let due = self.groups.iter().zip(0..);
             let due = due.filter_map(|(phases, group)| Some((phases.world.next()?, group)));
-            let Some((at, group)) = due.min() else {
+            let Some((due_at, group)) = due.min() else {
                 return Ok(());
             };
-            self.now = at;
+            self.now = due_at;
             self.step(group)?;
         }
         Ok(())
@@ -253,7 +258,7 @@ impl<'a> Hosts<'a> {
 
     fn step(&mut self, mut group: usize) -> Result<(), Violation> {
         let mut step = Step::Idle;
-        self.with(group, &mut |phases| {
+        self.run_turn(group, &mut |phases| {
             step = phases.world.step()?;
             Ok(())
         })?;
@@ -264,9 +269,9 @@ impl<'a> Hosts<'a> {
         if let Some(Callback::Inject(_)) = called {
             // Pick a random group: a fault targets that group's leader, or waits for one of its
             // writes.
-            group = self.chance.below(self.groups.len() as u64) as usize;
+            group = self.rng.below(self.groups.len() as u64) as usize;
         }
-        self.with(group, &mut |phases| phases.follow(step))?;
+        self.run_turn(group, &mut |phases| phases.follow(step))?;
         if let Some(Callback::Inject(_) | Callback::End(_)) = called {
             let network = self.groups[group].world.network.clone();
             for other in &mut self.groups {
@@ -275,9 +280,11 @@ impl<'a> Hosts<'a> {
         }
         self.spread(group)?;
         self.serve_operator(group)?;
-        for (place, lost) in self.groups[0].world.take_reported() {
+        for (node_index, lost) in self.groups[0].world.take_reported() {
             for other in 1..self.groups.len() {
-                self.change(other, &mut |world| world.report_unreachable(place, lost))?;
+                self.change(other, &mut |world| {
+                    world.report_unreachable(node_index, lost)
+                })?;
             }
         }
         self.settle()
@@ -285,7 +292,7 @@ impl<'a> Hosts<'a> {
 
     fn settle(&mut self) -> Result<(), Violation> {
         while let Some(group) = self.changed.pop_front() {
-            self.with(group, &mut Phases::react)?;
+            self.run_turn(group, &mut Phases::react)?;
             self.spread(group)?;
         }
         Ok(())
@@ -293,23 +300,23 @@ impl<'a> Hosts<'a> {
 
     /// Propagates changes of the machines in `group` to the other groups' replicas.
     fn spread(&mut self, group: usize) -> Result<(), Violation> {
-        for place in 0..self.machines.len() {
+        for node_index in 0..self.machines.len() {
             let world: &mut Environment = &mut self.groups[group].world;
-            let (node, (before, log)) = (&world.nodes[place], &mut self.machines[place]);
-            let (machine, synced) = (MachineState::of(node), node.disk.synced());
+            let (node, (before, log)) = (&world.nodes[node_index], &mut self.machines[node_index]);
+            let (machine, synced) = (MachineState::from_node(node), node.disk.synced());
             if machine == *before && synced <= log.synced(group) {
                 continue;
             }
             if before.is_up && !machine.is_up {
-                let (_, may_tear) = world.loses;
+                let (_, may_tear) = world.crash_damage;
                 let has_lost = mem::replace(&mut self.losses[group], world.losses) != world.losses;
-                let left = |in_doubt| match may_tear {
-                    true if self.chance.one_in(1, 2) => self.chance.within(0..=in_doubt),
+                let surviving = |in_doubt| match may_tear {
+                    true if self.rng.one_in(1, 2) => self.rng.within(0..=in_doubt),
                     false if !has_lost => in_doubt,
                     _ => 0,
                 };
                 // Count the fault once, however many groups it affects.
-                if log.crash(group, synced, left) && !has_lost {
+                if log.crash(group, synced, surviving) && !has_lost {
                     world.losses.1 += 1;
                     self.losses[group] = world.losses;
                 }
@@ -318,10 +325,12 @@ impl<'a> Hosts<'a> {
             }
             *before = machine;
             for other in 0..self.groups.len() {
-                let node = &self.groups[other].world.nodes[place];
-                let synced = self.machines[place].1.synced(other);
-                if MachineState::of(node) != machine || node.disk.synced() < synced {
-                    self.change(other, &mut |world| machine.impose(world, place, synced))?;
+                let node = &self.groups[other].world.nodes[node_index];
+                let synced = self.machines[node_index].1.synced(other);
+                if MachineState::from_node(node) != machine || node.disk.synced() < synced {
+                    self.change(other, &mut |world| {
+                        machine.apply_to(world, node_index, synced)
+                    })?;
                 }
             }
         }
@@ -335,16 +344,16 @@ impl<'a> Hosts<'a> {
         change: &mut dyn FnMut(&mut dyn AnyWorld) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         self.changed.push_back(group);
-        self.with(group, &mut |phases| change(&mut *phases.world))
+        self.run_turn(group, &mut |phases| change(&mut *phases.world))
     }
 
     /// Runs `work` as a turn of `group` at the current time.
-    fn with(
+    fn run_turn(
         &mut self,
         group: usize,
         work: &mut dyn FnMut(&mut Phases<'a>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        self.turn = Some(group);
+        self.current_group = Some(group);
         let phases = &mut self.groups[group];
         phases.world.now = self.now.as_nanos();
         mem::swap(&mut phases.faults, &mut self.faults);
@@ -375,7 +384,7 @@ impl<'a> Hosts<'a> {
 
     /// Sums the outcomes of all groups.
     fn finish(mut self, violation: Option<Violation>, mut outcome: Outcome) -> Outcome {
-        let group = self.turn.unwrap_or_default();
+        let group = self.current_group.unwrap_or_default();
         // A panic may have interrupted the turn.
         self.end_turn(group);
         outcome.violation = violation.map(|violation| Violation {
@@ -384,11 +393,11 @@ impl<'a> Hosts<'a> {
         });
         let mut hash = TraceHash::default();
         for mut phases in self.groups {
-            let mut own = Outcome::default();
-            own.count(&phases);
+            let mut group_outcome = Outcome::default();
+            group_outcome.count(&phases);
             // After a panic the faults are still lent.
-            own.faults = mem::take(&mut phases.faults.fired);
-            outcome.add(&own);
+            group_outcome.faults = mem::take(&mut phases.faults.fired);
+            outcome.add(&group_outcome);
             self.faults.collect(&*phases.world);
             hash.write_u64(phases.world.trace_hash());
         }

@@ -44,18 +44,23 @@ impl SharedLog {
         }
     }
 
-    /// Applies a crash in which `group` kept its records up to `kept`. The log ends somewhere
-    /// before that group's next record: `left` receives the number of other groups' records in
+    /// Applies a crash in which `group` kept its records up to `last_kept`. The log ends somewhere
+    /// before that group's next record: `surviving` receives the number of other groups' records in
     /// between, and returns how many survive. These count as [synced](Self::synced). Returns
     /// whether any record was lost.
-    pub(super) fn crash(&mut self, group: usize, kept: Lsn, left: impl FnOnce(u64) -> u64) -> bool {
-        self.write(group, kept);
-        self.sync(group, kept);
+    pub(super) fn crash(
+        &mut self,
+        group: usize,
+        last_kept: Lsn,
+        surviving: impl FnOnce(u64) -> u64,
+    ) -> bool {
+        self.write(group, last_kept);
+        self.sync(group, last_kept);
         let of_others = self.unsynced.iter();
         let in_doubt = of_others.take_while(|(writer, _)| *writer != group).count();
-        let left = left(in_doubt as u64) as usize;
-        let has_lost = left < self.unsynced.len();
-        for (writer, lsn) in self.unsynced.drain(..).take(left) {
+        let surviving = surviving(in_doubt as u64) as usize;
+        let has_lost = surviving < self.unsynced.len();
+        for (writer, lsn) in self.unsynced.drain(..).take(surviving) {
             self.synced[writer] = lsn;
         }
         self.last.clone_from(&self.synced);
@@ -91,13 +96,13 @@ mod tests {
 
     #[test]
     fn crash_leaves_any_prefix_consistent_with_the_records_one_group_kept() {
-        let left = |left| {
+        let crash_keeping = |surviving| {
             let mut log = interleaved();
-            assert!(log.crash(0, Lsn(2), |in_doubt| in_doubt.min(left)));
+            assert!(log.crash(0, Lsn(2), |in_doubt| in_doubt.min(surviving)));
             synced(&log)
         };
         assert_eq!(
-            [0, 1, 2, 9].map(left),
+            [0, 1, 2, 9].map(crash_keeping),
             [[2, 1, 0], [2, 2, 0], [2, 3, 0], [2, 3, 1]]
         );
     }

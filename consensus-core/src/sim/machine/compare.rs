@@ -1,7 +1,7 @@
 //! Compares replicas: records each entry's effect where it is first applied, and checks that it has
 //! the same effect everywhere else.
 
-use super::{Begin, Make, Show};
+use super::{Begin, MachineFactory, StateFormatter};
 use crate::{Index, NodeId, StateMachine, Violation, sim::may_crash, sorted::SortedMap};
 use alloc::{
     boxed::Box,
@@ -22,14 +22,14 @@ pub(super) const CRASH: &str = "a state and its index survive a crash within `ap
 
 /// The owner of a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Whose {
+pub(super) enum StateOwner {
     /// A node.
     Node(NodeId),
     /// A copy restored from the snapshot that this node took after this entry.
     Restored(NodeId, Index),
 }
 
-impl fmt::Display for Whose {
+impl fmt::Display for StateOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
@@ -43,7 +43,7 @@ impl fmt::Display for Whose {
     }
 }
 
-impl Whose {
+impl StateOwner {
     const fn property(self) -> &'static str {
         match self {
             Self::Node(_) => SAME_STATE,
@@ -54,7 +54,7 @@ impl Whose {
 
 /// An entry's effect where it was first applied.
 struct Effect {
-    by: NodeId,
+    node: NodeId,
     command: Vec<u8>,
     result: Vec<u8>,
     state: Vec<u8>,
@@ -66,22 +66,22 @@ pub(super) struct RestoredCopy<S> {
     pub(super) since: Index,
     pub(super) machine: S,
     /// Dropped after `machine`, because a test's closure may delete the state's directory on drop.
-    _disks: Make<S>,
+    _disks: MachineFactory<S>,
 }
 
 /// All replicas of one run.
 pub(super) struct Comparison<S> {
-    make: Make<S>,
+    make: MachineFactory<S>,
     /// Creates disks for copies of on-disk states, if the test provides for them.
     disks: Option<Begin<S>>,
-    show: Show<S>,
+    show: StateFormatter<S>,
     effects: BTreeMap<Index, Effect>,
     /// Entries that a node started to apply without a recorded effect. The node crashed, and may
     /// have stored the effect.
-    begun: BTreeSet<Index>,
+    interrupted: BTreeSet<Index>,
     applying: Option<String>,
     /// For each node that restored a snapshot, the first entry after it.
-    began: SortedMap<NodeId, Index>,
+    restored_at: SortedMap<NodeId, Index>,
     compared: u64,
     restored: u64,
     /// Commands that a node started to apply but never finished. A panic ends the run, so each of
@@ -90,15 +90,19 @@ pub(super) struct Comparison<S> {
 }
 
 impl<S: StateMachine> Comparison<S> {
-    pub(super) fn new(make: Make<S>, disks: Option<Begin<S>>, show: Show<S>) -> Self {
+    pub(super) fn new(
+        make: MachineFactory<S>,
+        disks: Option<Begin<S>>,
+        show: StateFormatter<S>,
+    ) -> Self {
         Self {
             make,
             disks,
             show,
             effects: BTreeMap::new(),
-            begun: BTreeSet::new(),
+            interrupted: BTreeSet::new(),
             applying: None,
-            began: SortedMap::new(),
+            restored_at: SortedMap::new(),
             compared: 0,
             restored: 0,
             cut_short: 0,
@@ -114,7 +118,7 @@ impl<S: StateMachine> Comparison<S> {
     pub(super) fn starts(&mut self, node: NodeId) {
         // The node may have crashed while applying a command.
         self.applying = None;
-        self.began.remove(&node);
+        self.restored_at.remove(&node);
     }
 
     /// Whether an on-disk state can be copied to separate disks.
@@ -124,16 +128,16 @@ impl<S: StateMachine> Comparison<S> {
 
     /// Names those of two diverging replicas that restored a snapshot. State missing from a
     /// snapshot may only show in later entries.
-    fn suspects(&self, one: Whose, other: NodeId) -> String {
-        let one = match one {
-            Whose::Node(node) => Some(node),
-            Whose::Restored(..) => None,
+    fn suspects(&self, first: StateOwner, other: NodeId) -> String {
+        let first = match first {
+            StateOwner::Node(node) => Some(node),
+            StateOwner::Restored(..) => None,
         };
-        let nodes = one.into_iter().chain([other]);
-        let began = nodes.filter_map(|node| Some((node, self.began.get(&node)?)));
-        let said = began
+        let nodes = first.into_iter().chain([other]);
+        let restores = nodes.filter_map(|node| Some((node, self.restored_at.get(&node)?)));
+        let notes = restores
             .map(|(node, index)| format!("; node {node} restored a snapshot before entry {index}"));
-        said.collect()
+        notes.collect()
     }
 
     /// Describes the command being applied and its replica. After a panic, this is the command that
@@ -142,62 +146,62 @@ impl<S: StateMachine> Comparison<S> {
         self.applying.as_deref()
     }
 
-    pub(super) fn begins(&mut self, whose: Whose, index: Index, command: &[u8]) {
+    pub(super) fn before_apply(&mut self, replica: StateOwner, index: Index, command: &[u8]) {
         if !self.effects.contains_key(&index) {
-            self.begun.insert(index);
+            self.interrupted.insert(index);
         }
-        self.cut_short += u64::from(matches!(whose, Whose::Node(_)));
+        self.cut_short += u64::from(matches!(replica, StateOwner::Node(_)));
         self.applying = Some(format!(
-            "{whose} applies entry {index}, `{}`",
+            "{replica} applies entry {index}, `{}`",
             text(command)
         ));
     }
 
-    /// Records or compares the effect after `whose` has applied the command at `index`.
+    /// Records or compares the effect after `replica` has applied the command at `index`.
     pub(super) fn applied(
         &mut self,
-        whose: Whose,
+        replica: StateOwner,
         (index, command): (Index, &[u8]),
         result: &[u8],
         machine: &S,
     ) {
         self.applying = None;
-        self.cut_short -= u64::from(matches!(whose, Whose::Node(_)));
+        self.cut_short -= u64::from(matches!(replica, StateOwner::Node(_)));
         let state = (self.show)(machine);
         let Some(first) = self.effects.get(&index) else {
-            if let Whose::Node(by) = whose {
+            if let StateOwner::Node(node) = replica {
                 let effect = Effect {
-                    by,
+                    node,
                     command: command.to_vec(),
                     result: result.to_vec(),
                     state,
                 };
                 self.effects.insert(index, effect);
-                self.begun.remove(&index);
+                self.interrupted.remove(&index);
             }
             return;
         };
         self.compared += 1;
-        let what = format!("entry {index}, `{}`", text(&first.command));
+        let description = format!("entry {index}, `{}`", text(&first.command));
         if first.result != result {
             fail(
-                whose,
+                replica,
                 format!(
-                    "the result of {what}, is {} at node {} and {} at {whose}{}",
+                    "the result of {description}, is {} at node {} and {} at {replica}{}",
                     quoted(&first.result),
-                    first.by,
+                    first.node,
                     quoted(result),
-                    self.suspects(whose, first.by)
+                    self.suspects(replica, first.node)
                 ),
             );
         }
         if first.state != state {
             let difference = difference(&first.state, &state);
             fail(
-                whose,
+                replica,
                 format!(
-                    "after {what}, node {} and {whose} differ: {difference}",
-                    first.by
+                    "after {description}, node {} and {replica} differ: {difference}",
+                    first.node
                 ),
             );
         }
@@ -205,19 +209,19 @@ impl<S: StateMachine> Comparison<S> {
 
     /// Checks a result that an on-disk state remembers after a restart, which a retrying client
     /// would receive.
-    pub(super) fn found(&mut self, node: NodeId, index: Index, result: &[u8]) {
+    pub(super) fn check_stored_result(&mut self, node: NodeId, index: Index, result: &[u8]) {
         let Some(first) = self.effects.get(&index) else {
             return;
         };
         self.compared += 1;
         if first.result != result {
             fail(
-                Whose::Node(node),
+                StateOwner::Node(node),
                 format!(
                     "the result of entry {index}, `{}`, was {} at node {}, and `applied_result` is {} at node {node}",
                     text(&first.command),
                     quoted(&first.result),
-                    first.by,
+                    first.node,
                     quoted(result)
                 ),
             );
@@ -226,12 +230,12 @@ impl<S: StateMachine> Comparison<S> {
 
     /// Checks that a node that restored a snapshot has the state after the last command before
     /// `next`.
-    pub(super) fn goes_on(&mut self, node: NodeId, next: Index, machine: &S) {
-        self.began.insert(node, next);
+    pub(super) fn check_restored(&mut self, node: NodeId, next: Index, machine: &S) {
+        self.restored_at.insert(node, next);
         let Some((index, before)) = self.effects.range(..next).next_back() else {
             return;
         };
-        if self.begun.range(index.next()..next).next().is_some() {
+        if self.interrupted.range(index.next()..next).next().is_some() {
             return;
         }
         self.restored += 1;
@@ -239,10 +243,10 @@ impl<S: StateMachine> Comparison<S> {
         if before.state != state {
             let difference = difference(&before.state, &state);
             fail(
-                Whose::Restored(node, *index),
+                StateOwner::Restored(node, *index),
                 format!(
                     "node {node} restored a snapshot, and is not where node {} was after entry {index}, `{}`: {difference}",
-                    before.by,
+                    before.node,
                     text(&before.command)
                 ),
             );
@@ -257,18 +261,21 @@ impl<S: StateMachine> Comparison<S> {
             None => Rc::clone(&self.make),
         };
         let mut copy = make(node);
-        let whose = Whose::Restored(node, index);
+        let replica = StateOwner::Restored(node, index);
         // The copy is not a node, so it must not crash.
-        if let Err(why) = may_crash::undisturbed(|| copy.restore(machine.snapshot())) {
-            fail(whose, format!("{whose}: the snapshot is rejected: {why}"));
+        if let Err(error) = may_crash::undisturbed(|| copy.restore(machine.snapshot())) {
+            fail(
+                replica,
+                format!("{replica}: the snapshot is rejected: {error}"),
+            );
         }
         self.restored += 1;
         let (expected, state) = ((self.show)(machine), (self.show)(&copy));
         if expected != state {
             let difference = difference(&expected, &state);
             fail(
-                whose,
-                format!("node {node} and {whose} differ: {difference}"),
+                replica,
+                format!("node {node} and {replica} differ: {difference}"),
             );
         }
         RestoredCopy {
@@ -279,12 +286,12 @@ impl<S: StateMachine> Comparison<S> {
     }
 
     /// Compares a node's response to a query with that of its restored copy.
-    pub(super) fn read(whose: Whose, query: &[u8], responses: (&[u8], &[u8])) {
+    pub(super) fn read(replica: StateOwner, query: &[u8], responses: (&[u8], &[u8])) {
         if responses.0 != responses.1 {
             fail(
-                whose,
+                replica,
                 format!(
-                    "the query `{}` returns {} from the state itself and {} from {whose}",
+                    "the query `{}` returns {} from the state itself and {} from {replica}",
                     text(query),
                     quoted(responses.0),
                     quoted(responses.1)
@@ -296,19 +303,19 @@ impl<S: StateMachine> Comparison<S> {
 
 /// Aborts the run by unwinding with a `Violation`. A state machine cannot return an error, and the
 /// payload tells this apart from its own panics.
-fn fail(whose: Whose, detail: String) -> ! {
+fn fail(replica: StateOwner, detail: String) -> ! {
     resume_unwind(Box::new(Violation {
-        property: whose.property(),
+        property: replica.property(),
         detail,
     }))
 }
 
 /// Maximum bytes shown of a state, command or result.
-const SHOWN: usize = 120;
+const SHOWN_BYTES_MAX: usize = 120;
 
 pub(super) fn text(bytes: &[u8]) -> String {
-    match bytes.get(..SHOWN) {
-        Some(start) if bytes.len() > SHOWN => format!("{}…", start.escape_ascii()),
+    match bytes.get(..SHOWN_BYTES_MAX) {
+        Some(start) if bytes.len() > SHOWN_BYTES_MAX => format!("{}…", start.escape_ascii()),
         _ => bytes.escape_ascii().to_string(),
     }
 }
@@ -318,10 +325,10 @@ fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Shows both states from shortly before their first difference.
-fn difference(one: &[u8], other: &[u8]) -> String {
-    let same = one.iter().zip(other).take_while(|(a, b)| a == b).count();
-    let from = if one.len().max(other.len()) > SHOWN {
-        same.saturating_sub(SHOWN / 3)
+fn difference(first: &[u8], other: &[u8]) -> String {
+    let same = first.iter().zip(other).take_while(|(a, b)| a == b).count();
+    let from = if first.len().max(other.len()) > SHOWN_BYTES_MAX {
+        same.saturating_sub(SHOWN_BYTES_MAX / 3)
     } else {
         0
     };
@@ -329,22 +336,22 @@ fn difference(one: &[u8], other: &[u8]) -> String {
         let before = if from > 0 { "…" } else { "" };
         format!("`{before}{}`", text(state.get(from..).unwrap_or_default()))
     };
-    let hint = if is_reordered(one, other) {
+    let hint = if is_reordered(first, other) {
         "; these are the same bytes in another order. If only the snapshot's order varies, as with a `HashMap`, use a \
          `BTreeMap`, or compare states by `MachineTest::shown_by`"
     } else {
         ""
     };
-    format!("{} and {}{hint}", part(one), part(other))
+    format!("{} and {}{hint}", part(first), part(other))
 }
 
-fn is_reordered(one: &[u8], other: &[u8]) -> bool {
-    let [one, other] = [one, other].map(|state| {
+fn is_reordered(first: &[u8], other: &[u8]) -> bool {
+    let [first, other] = [first, other].map(|state| {
         let mut bytes = state.to_vec();
         bytes.sort_unstable();
         bytes
     });
-    one == other
+    first == other
 }
 
 /// Shared by the replicas of one run.

@@ -89,10 +89,10 @@ where
     MachineTest::new(|_| S::default(), command).hold::<A>(seeds)
 }
 
-type Make<S> = Rc<dyn Fn(NodeId) -> S>;
-type Begin<S> = Rc<dyn Fn() -> Make<S>>;
+type MachineFactory<S> = Rc<dyn Fn(NodeId) -> S>;
+type Begin<S> = Rc<dyn Fn() -> MachineFactory<S>>;
 type Draw = Rc<dyn Fn(&mut Chance) -> Vec<u8>>;
-type Show<S> = Rc<dyn Fn(&S) -> Vec<u8>>;
+type StateFormatter<S> = Rc<dyn Fn(&S) -> Vec<u8>>;
 
 /// A test of one kind of state machine.
 ///
@@ -111,7 +111,7 @@ type Show<S> = Rc<dyn Fn(&S) -> Vec<u8>>;
 pub struct MachineTest<S> {
     begin: Begin<S>,
     command: Draw,
-    show: Show<S>,
+    show: StateFormatter<S>,
     is_on_disk: bool,
     copies_disks: bool,
     settings: Settings,
@@ -133,8 +133,8 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         machine: impl Fn(NodeId) -> S + 'static,
         command: impl Fn(&mut Chance) -> Vec<u8> + 'static,
     ) -> Self {
-        let make: Make<S> = Rc::new(machine);
-        Self::of(Rc::new(move || Rc::clone(&make)), command)
+        let make: MachineFactory<S> = Rc::new(machine);
+        Self::from_parts(Rc::new(move || Rc::clone(&make)), command)
     }
 
     /// Like [`new`](Self::new), for states that are [kept on disk](StateMachine::applied). `disks`
@@ -157,11 +157,11 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     ) -> Self {
         Self {
             is_on_disk: true,
-            ..Self::of(Rc::new(move || Rc::new(disks())), command)
+            ..Self::from_parts(Rc::new(move || Rc::new(disks())), command)
         }
     }
 
-    fn of(begin: Begin<S>, command: impl Fn(&mut Chance) -> Vec<u8> + 'static) -> Self {
+    fn from_parts(begin: Begin<S>, command: impl Fn(&mut Chance) -> Vec<u8> + 'static) -> Self {
         Self {
             begin,
             command: Rc::new(command),
@@ -238,7 +238,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
             refused: None,
         };
         let mut subject = Typed::<A>::new(&|_| {});
-        subject.serves = Some(Box::new(serves));
+        subject.service_factory = Some(Box::new(serves));
         let (mut outcome, _) =
             run_subject(seed, settings, &mut subject, Some(Box::new(workload)), None);
         if let Some(violation) = &mut outcome.violation
@@ -297,18 +297,18 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
-        let again = |settings: &Settings| self.run_as::<A>(seed, settings);
+        let rerun = |settings: &Settings| self.run_as::<A>(seed, settings);
         let text = format!(
             "replay it with {} and the seeds {seed}..{}",
             A::NAME,
             seed + 1
         );
-        let minimal = minimise(&self.settings, &again);
+        let minimal = minimise(&self.settings, &rerun);
         let smallest = minimal.as_ref().and_then(|minimal| {
             let violation = minimal.outcome.violation.as_ref()?;
             Some((&minimal.settings, &minimal.outcome, violation))
         });
-        let Some((settings, found, violation)) = smallest else {
+        let Some((settings, minimal_outcome, violation)) = smallest else {
             return format!(
                 "{text}; it does not fail each time: something depends on a clock, on a random \
                  number or on the order of a hash table"
@@ -317,7 +317,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         let faults: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
         format!(
             "{text}; {} nodes, {} operations and the faults [{}] are enough:\n{violation}",
-            found.nodes,
+            minimal_outcome.nodes,
             settings.operations,
             faults.join(", ")
         )
@@ -327,13 +327,13 @@ impl<S: StateMachine + 'static> MachineTest<S> {
 /// Limits with frequent snapshots. Some seeds enable follower reads, leadership transfers and
 /// learners.
 fn limits(seed: u64) -> Limits {
-    let mut chance = Chance::new(seed, purpose::MACHINE);
+    let mut rng = Chance::new(seed, purpose::MACHINE);
     Limits {
-        snapshot_bytes: chance.within(30..=1_000) as usize,
-        reads_anywhere: chance.one_in(1, 2),
+        snapshot_bytes: rng.within(30..=1_000) as usize,
+        reads_anywhere: rng.one_in(1, 2),
         unrest: Churn {
-            every: if chance.one_in(1, 2) {
-                chance.within(5..=40)
+            every: if rng.one_in(1, 2) {
+                rng.within(5..=40)
             } else {
                 0
             },
@@ -352,12 +352,12 @@ struct Commands {
 }
 
 impl Workload for Commands {
-    fn next(&mut self, _: u32, _: Time, chance: &mut Chance) -> Bytes {
-        (self.draw)(chance).into()
+    fn next(&mut self, _: u32, _: Time, rng: &mut Chance) -> Bytes {
+        (self.draw)(rng).into()
     }
 
-    fn answered(&mut self, _: u32, _: Time, answer: &Answer) {
-        if let Answer::Refused(refusal) = answer
+    fn answered(&mut self, _: u32, _: Time, response: &Answer) {
+        if let Answer::Refused(refusal) = response
             && is_permanent(*refusal)
         {
             self.refused = Some(*refusal);

@@ -1,6 +1,6 @@
 //! Wraps a node's state machine, and compares each effect with that on the other replicas.
 
-use super::compare::{Comparison, RestoredCopy, Shared, Whose, text};
+use super::compare::{Comparison, RestoredCopy, Shared, StateOwner, text};
 use crate::{
     Index, NodeId, OnDisk, StateMachine, Violation, service::checksum::Checksum, sim::run::message,
 };
@@ -37,12 +37,12 @@ impl<S: StateMachine> Replica<S> {
 
     /// Queries the state machine about a client's call. If the application panics, a real node
     /// rejects the call and continues; here the run ends with a violation.
-    fn ask<T>(&self, body: &[u8], question: impl FnOnce(&S) -> T) -> T {
-        catch_unwind(AssertUnwindSafe(|| question(&self.machine))).unwrap_or_else(|panic| {
-            let (node, why) = (self.node, message(&*panic));
+    fn consult<T>(&self, body: &[u8], callback: impl FnOnce(&S) -> T) -> T {
+        catch_unwind(AssertUnwindSafe(|| callback(&self.machine))).unwrap_or_else(|panic| {
+            let (node, panic_message) = (self.node, message(&*panic));
             resume_unwind(Box::new(Violation {
                 property: "panic",
-                detail: format!("node {node} is asked `{}`: {why}", text(body)),
+                detail: format!("node {node} is asked `{}`: {panic_message}", text(body)),
             }))
         })
     }
@@ -58,21 +58,21 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     fn apply_into(&mut self, index: Index, command: &[u8], result: &mut Vec<u8>) {
         let mut shared = self.shared.borrow_mut();
         if core::mem::take(&mut self.is_restored) {
-            shared.goes_on(self.node, index, &self.machine);
+            shared.check_restored(self.node, index, &self.machine);
         }
-        let whose = Whose::Node(self.node);
-        shared.begins(whose, index, command);
+        let replica = StateOwner::Node(self.node);
+        shared.before_apply(replica, index, command);
         self.machine.apply_into(index, command, result);
         // States are compared after every command, so each is a batch of its own.
         self.machine.end_batch();
         self.last = index;
-        shared.applied(whose, (index, command), result, &self.machine);
+        shared.applied(replica, (index, command), result, &self.machine);
         if let Some(copy) = self.copy.get_mut() {
-            let (whose, mut result) = (Whose::Restored(self.node, copy.since), Vec::new());
-            shared.begins(whose, index, command);
+            let (replica, mut result) = (StateOwner::Restored(self.node, copy.since), Vec::new());
+            shared.before_apply(replica, index, command);
             copy.machine.apply_into(index, command, &mut result);
             copy.machine.end_batch();
-            shared.applied(whose, (index, command), &result, &copy.machine);
+            shared.applied(replica, (index, command), &result, &copy.machine);
         }
     }
 
@@ -101,15 +101,17 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     }
 
     fn applied_result(&self, index: Index) -> Option<Bytes> {
-        let known = self.machine.applied_result(index);
-        if let Some(result) = &known {
-            self.shared.borrow_mut().found(self.node, index, result);
+        let stored_result = self.machine.applied_result(index);
+        if let Some(result) = &stored_result {
+            self.shared
+                .borrow_mut()
+                .check_stored_result(self.node, index, result);
         }
-        known
+        stored_result
     }
 
     fn is_read(&self, body: &[u8]) -> bool {
-        self.ask(body, |machine| machine.is_read(body))
+        self.consult(body, |machine| machine.is_read(body))
     }
 
     fn exceeds_limits(&self, body: &[u8]) -> bool {
@@ -117,15 +119,15 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     }
 
     fn who_leads(&self, body: &[u8], leader: Option<NodeId>) -> Option<Bytes> {
-        self.ask(body, |machine| machine.who_leads(body, leader))
+        self.consult(body, |machine| machine.who_leads(body, leader))
     }
 
     fn read(&self, applied: Index, query: &[u8]) -> Bytes {
-        let response = self.ask(query, |machine| machine.read(applied, query));
+        let response = self.consult(query, |machine| machine.read(applied, query));
         if let Some(copy) = &*self.copy.borrow() {
-            let whose = Whose::Restored(self.node, copy.since);
-            let theirs = self.ask(query, |_| copy.machine.read(applied, query));
-            Comparison::<S>::read(whose, query, (&response, &theirs));
+            let replica = StateOwner::Restored(self.node, copy.since);
+            let copy_result = self.consult(query, |_| copy.machine.read(applied, query));
+            Comparison::<S>::read(replica, query, (&response, &copy_result));
         }
         response
     }

@@ -31,10 +31,10 @@ impl<A: CommitProtocol> Cluster<A> {
         cluster
     }
 
-    fn resource(&self, at: u16, event: &Event) -> Option<Request> {
+    fn resource(&self, node_id: u16, event: &Event) -> Option<Request> {
         match event.clone() {
-            Event::Prepare { transaction, work } if !self.silent.contains(&at) => {
-                let vote = match self.refusing.contains(&at) {
+            Event::Prepare { transaction, work } if !self.silent.contains(&node_id) => {
+                let vote = match self.refusing.contains(&node_id) {
                     true => Vote::No {
                         reason: "no".into(),
                     },
@@ -43,7 +43,7 @@ impl<A: CommitProtocol> Cluster<A> {
                 Some(Request::Vote { transaction, vote })
             }
             Event::Commit { transaction, .. } | Event::Abort { transaction }
-                if !self.slow.contains(&at) =>
+                if !self.slow.contains(&node_id) =>
             {
                 let kept = Kept::Log;
                 Some(Request::Done { transaction, kept })
@@ -65,22 +65,25 @@ impl<A: CommitProtocol> Cluster<A> {
     pub fn answer(&mut self, token: u64) -> Option<(Outcome, AbortReason)> {
         self.node(1).events.iter().find_map(|event| match event {
             Event::Ended {
-                token: told,
+                token: ended_token,
                 outcome,
                 reason,
                 ..
-            } if told.0 == token => Some((*outcome, reason.clone())),
+            } if ended_token.0 == token => Some((*outcome, reason.clone())),
             _ => None,
         })
     }
 
-    /// The outcome delivered to the resource of `at` in this incarnation.
-    pub fn outcome(&mut self, at: u16, transaction: Transaction) -> Option<Outcome> {
-        self.node(at).events.iter().find_map(|event| match event {
-            Event::Commit { transaction: t, .. } if *t == transaction => Some(Outcome::Commit),
-            Event::Abort { transaction: t } if *t == transaction => Some(Outcome::Abort),
-            _ => None,
-        })
+    /// The outcome delivered to the resource of `node_id` in this incarnation.
+    pub fn outcome(&mut self, node_id: u16, transaction: Transaction) -> Option<Outcome> {
+        self.node(node_id)
+            .events
+            .iter()
+            .find_map(|event| match event {
+                Event::Commit { transaction: t, .. } if *t == transaction => Some(Outcome::Commit),
+                Event::Abort { transaction: t } if *t == transaction => Some(Outcome::Abort),
+                _ => None,
+            })
     }
 }
 

@@ -108,15 +108,15 @@ impl<A: Algorithm> Cluster<A> {
         }
     }
 
-    /// Adds a [recovered](Node::recover) node as `at`, in place of any other, and starts it.
-    pub fn start(&mut self, at: u16, node: Node<A>) {
-        self.nodes.insert(at, node);
-        self.input(at, Input::Start);
+    /// Adds a [recovered](Node::recover) node as `node_id`, in place of any other, and starts it.
+    pub fn start(&mut self, node_id: u16, node: Node<A>) {
+        self.nodes.insert(node_id, node);
+        self.input(node_id, Input::Start);
     }
 
     /// Removes a node if it is running. Messages that arrive while it is down are lost.
-    pub fn stop(&mut self, at: u16) -> Option<Node<A>> {
-        self.nodes.remove(&at)
+    pub fn stop(&mut self, node_id: u16) -> Option<Node<A>> {
+        self.nodes.remove(&node_id)
     }
 
     /// Crashes and restarts a node, which loses its unsynced records. Messages in flight are
@@ -124,10 +124,10 @@ impl<A: Algorithm> Cluster<A> {
     ///
     /// # Panics
     /// If the node is not running, or recovery fails.
-    pub fn crash(&mut self, at: u16) {
-        let node = self.stop(at).expect("only a running node can crash");
+    pub fn crash(&mut self, node_id: u16) {
+        let node = self.stop(node_id).expect("only a running node can crash");
         let node = node.crashed();
-        self.start(at, node.expect("a prefix of a log is a legal state"));
+        self.start(node_id, node.expect("a prefix of a log is a legal state"));
     }
 
     /// A node.
@@ -144,47 +144,47 @@ impl<A: Algorithm> Cluster<A> {
         self.nodes.iter().map(|(id, node)| (*id, node))
     }
 
-    /// Feeds one input to node `at`, and syncs the resulting records if
+    /// Feeds one input to node `node_id`, and syncs the resulting records if
     /// [`syncs_immediately`](Self::syncs_immediately) is set.
     ///
     /// # Panics
     /// If the node is not running, or a safety property is violated.
-    pub fn input(&mut self, at: u16, input: Input<A>) {
-        let first_event = self[at].events.len();
-        self.step(at, input);
-        while self.syncs_immediately && !self[at].unsynced.is_empty() {
-            let durable = self.write(at);
-            self.step(at, durable);
+    pub fn input(&mut self, node_id: u16, input: Input<A>) {
+        let first_event = self[node_id].events.len();
+        self.step(node_id, input);
+        while self.syncs_immediately && !self[node_id].unsynced.is_empty() {
+            let durable = self.write(node_id);
+            self.step(node_id, durable);
         }
         let (now, timeouts) = (self.now, &mut self.timeouts);
-        let node = self.nodes.get_mut(&at).expect("it has just stepped");
+        let node = self.nodes.get_mut(&node_id).expect("it has just stepped");
         node.update_timers(now, |timeout| timeouts.choose(timeout));
         let events = node.events[first_event..].to_vec();
         for event in events {
-            if let Some(request) = (self.application)(self, at, &event) {
-                self.ask(at, request);
+            if let Some(request) = (self.application)(self, node_id, &event) {
+                self.ask(node_id, request);
             }
         }
     }
 
-    /// Makes the records that node `at` has written so far durable.
-    pub fn sync(&mut self, at: u16) {
-        let durable = self.write(at);
-        self.input(at, durable);
+    /// Makes the records that node `node_id` has written so far durable.
+    pub fn sync(&mut self, node_id: u16) {
+        let durable = self.write(node_id);
+        self.input(node_id, durable);
     }
 
     /// Moves a node's unsynced records to its disk, and returns the input that reports this.
-    fn write(&mut self, at: u16) -> Input<A> {
-        for record in self[at].unsynced.clone() {
-            self.check(|invariants, _| invariants.durable(NodeId(at), &record));
+    fn write(&mut self, node_id: u16) -> Input<A> {
+        for record in self[node_id].unsynced.clone() {
+            self.check(|invariants, _| invariants.durable(NodeId(node_id), &record));
         }
-        Input::Durable(self.node(at).write())
+        Input::Durable(self.node(node_id).write())
     }
 
-    fn step(&mut self, at: u16, input: Input<A>) {
-        let (id, now, deletes_released) = (NodeId(at), self.now, self.deletes_released);
+    fn step(&mut self, node_id: u16, input: Input<A>) {
+        let (id, now, deletes_released) = (NodeId(node_id), self.now, self.deletes_released);
         let keeps_history = self.keeps_history;
-        let node = self.node(at);
+        let node = self.node(node_id);
         let first_event = node.events.len();
         node.step(now, [input].into());
         if deletes_released {
@@ -197,17 +197,17 @@ impl<A: Algorithm> Cluster<A> {
         for (to, message) in mem::take(&mut node.outbox) {
             self.check(|invariants, _| invariants.sent(id, &message));
             if keeps_history {
-                self.sent.push((at, to.0, message.clone()));
+                self.sent.push((node_id, to.0, message.clone()));
             }
-            self.network.push((at, to.0, message));
+            self.network.push((node_id, to.0, message));
         }
         for event in events {
             self.check(|invariants, _| invariants.told(id, &event));
             if keeps_history {
-                self.events.push((at, event));
+                self.events.push((node_id, event));
             }
         }
-        self.check(|invariants, nodes| invariants.stepped(id, &nodes[&at].protocol));
+        self.check(|invariants, nodes| invariants.stepped(id, &nodes[&node_id].protocol));
     }
 
     fn check(
@@ -225,23 +225,23 @@ impl<A: Algorithm> Cluster<A> {
         }
     }
 
-    /// Makes a request to the protocol at `at`.
-    pub fn ask(&mut self, at: u16, request: A::Request) {
-        self.input(at, Input::Request(request));
+    /// Makes a request to the protocol at `node_id`.
+    pub fn ask(&mut self, node_id: u16, request: A::Request) {
+        self.input(node_id, Input::Request(request));
     }
 
     /// Fires a timer, whether or not it is pending.
-    pub fn expire(&mut self, at: u16, timer: A::Timer) {
-        let node = self.node(at);
+    pub fn expire(&mut self, node_id: u16, timer: A::Timer) {
+        let node = self.node(node_id);
         node.timers.remove(&timer);
         node.deadlines.cancel(timer);
-        self.input(at, Input::Timer(timer));
+        self.input(node_id, Input::Timer(timer));
     }
 
     /// The former name of [`expire`](Self::expire).
     #[deprecated(note = "it is called `expire` now")]
-    pub fn alarm(&mut self, at: u16, timer: A::Timer) {
-        self.expire(at, timer);
+    pub fn alarm(&mut self, node_id: u16, timer: A::Timer) {
+        self.expire(node_id, timer);
     }
 
     /// Hands a message to `to`, unless that node is down. It need not have been sent.
@@ -254,12 +254,15 @@ impl<A: Algorithm> Cluster<A> {
 
     /// Delivers the oldest message to `to`, if there is one.
     pub fn deliver_to(&mut self, to: u16) -> bool {
-        let found = self.network.iter().position(|(_, at, _)| *at == to);
-        if let Some(position) = found {
+        let position = self
+            .network
+            .iter()
+            .position(|(_, recipient, _)| *recipient == to);
+        if let Some(position) = position {
             let (from, to, message) = self.network.remove(position);
             self.receive(from, to, message);
         }
-        found.is_some()
+        position.is_some()
     }
 
     /// Delivers all messages, oldest first, dropping those to or from `down`.

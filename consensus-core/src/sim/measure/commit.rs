@@ -55,24 +55,24 @@ impl<O: Clone> Laboratory<O> {
             nodes.map(|node| world.counts_of(NodeId(node))).collect()
         };
         let (before, total) = (counts(&world), world.counts());
-        let mut bill = Bill::default();
+        let mut cost = Bill::default();
         world.take_told();
         let work = votes.iter().map(|(node, _)| (*node, Bytes::new()));
         let begin = Request::Begin {
             token: Token(1),
             work: work.collect(),
         };
-        let ask = |world: &mut World<A>, node: NodeId, request| {
-            let place = usize::from(node.0) - 1;
-            let asked = world.input(place, Input::Request(request));
-            asked.map(drop).map_err(|e| e.to_string())
+        let submit = |world: &mut World<A>, node: NodeId, request| {
+            let node_index = usize::from(node.0) - 1;
+            let result = world.input(node_index, Input::Request(request));
+            result.map(drop).map_err(|e| e.to_string())
         };
-        ask(&mut world, NodeId(1), begin)?;
+        submit(&mut world, NodeId(1), begin)?;
         let mut earlier = 0;
         let end = start + DRAIN_DELAYS * (self.delay + self.sync);
         loop {
             for (node, event) in world.take_told() {
-                let vote = votes.iter().find(|(whose, _)| *whose == node);
+                let vote = votes.iter().find(|(voter, _)| *voter == node);
                 let now = world.now().since(start);
                 let request = match (event, vote) {
                     (Event::Prepare { transaction, .. }, Some((_, vote))) => Request::Vote {
@@ -80,20 +80,20 @@ impl<O: Clone> Laboratory<O> {
                         vote: vote.clone(),
                     },
                     (Event::Commit { transaction, .. } | Event::Abort { transaction }, _) => {
-                        bill.known = now;
-                        bill.messages_known = earlier;
+                        cost.known = now;
+                        cost.messages_known = earlier;
                         let kept = Kept::Resource;
                         Request::Done { transaction, kept }
                     }
                     (Event::Ended { outcome, .. }, _) => {
-                        bill.outcome = Some(outcome);
-                        bill.answered = now;
-                        bill.writes_answered = world.counts().syncs - total.syncs;
+                        cost.outcome = Some(outcome);
+                        cost.answered = now;
+                        cost.writes_answered = world.counts().syncs - total.syncs;
                         continue;
                     }
                     _ => continue,
                 };
-                ask(&mut world, node, request)?;
+                submit(&mut world, node, request)?;
             }
             let next = world.next();
             if next.is_some_and(|next| next > world.now()) {
@@ -107,7 +107,7 @@ impl<O: Clone> Laboratory<O> {
         }
         let after = counts(&world);
         let pairs = after.iter().zip(before);
-        bill.counts = pairs.map(|(after, before)| after.since(before)).collect();
-        Ok(bill)
+        cost.counts = pairs.map(|(after, before)| after.since(before)).collect();
+        Ok(cost)
     }
 }

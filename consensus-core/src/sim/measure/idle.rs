@@ -42,17 +42,17 @@ impl<O: Clone> Laboratory<O> {
         if let Some(prepare) = prepare {
             world.host(prepare);
         }
-        for place in 0..self.nodes {
-            world.start(place).map_err(|e| e.to_string())?;
+        for node_index in 0..self.nodes {
+            world.start(node_index).map_err(|e| e.to_string())?;
         }
         pass(&mut world, self.settle)?;
         let (counts, timers) = (world.counts(), world.expired());
         let leader_changes = pass(&mut world, span)?;
-        let spent = world.counts().since(counts);
+        let idle_counts = world.counts().since(counts);
         Ok(Idle {
-            messages: spent.messages,
+            messages: idle_counts.messages,
             timers: world.expired() - timers,
-            records: spent.records,
+            records: idle_counts.records,
             leader_changes,
         })
     }

@@ -96,8 +96,8 @@ impl<O: Clone> Laboratory<O> {
         config.gather = self.gather.as_nanos() as u64;
         let mut world = World::new(1, members, self.options.clone(), config)?;
         world.observe();
-        for place in 0..self.nodes {
-            world.start(place).map_err(|e| e.to_string())?;
+        for node_index in 0..self.nodes {
+            world.start(node_index).map_err(|e| e.to_string())?;
         }
         let end = world.now() + self.settle;
         while world.next().is_some_and(|next| next <= end) {
@@ -107,8 +107,8 @@ impl<O: Clone> Laboratory<O> {
         Ok(world)
     }
 
-    /// Submits `request` at `node` and measures the decision. `tells` returns whether an event
-    /// reveals the decision to a node.
+    /// Submits `request` at `node` and measures the decision. `is_decision` returns whether an
+    /// event reveals the decision to a node.
     ///
     /// # Errors
     /// If the options are invalid, an invariant is violated, or nothing is decided within a minute.
@@ -116,9 +116,9 @@ impl<O: Clone> Laboratory<O> {
         &self,
         node: NodeId,
         request: &A::Request,
-        tells: &dyn Fn(&A::Event) -> bool,
+        is_decision: &dyn Fn(&A::Event) -> bool,
     ) -> Result<Decision, String> {
-        let mut decision = self.once::<A>(node, request, tells)?;
+        let mut decision = self.measure_once::<A>(node, request, is_decision)?;
         // Rerun with syncs longer by an amount too small to reorder events. The added latency
         // counts the syncs on the critical path.
         let probe = (self.delay / 1_000).max(Duration::from_nanos(1));
@@ -126,7 +126,7 @@ impl<O: Clone> Laboratory<O> {
             sync: self.sync + probe,
             ..self.clone()
         };
-        let longer = longer.once::<A>(node, request, tells)?;
+        let longer = longer.measure_once::<A>(node, request, is_decision)?;
         let writes = |a: Cost, b: Cost| {
             (b.latency.saturating_sub(a.latency).as_nanos() / probe.as_nanos()) as u64
         };
@@ -135,14 +135,14 @@ impl<O: Clone> Laboratory<O> {
         Ok(decision)
     }
 
-    fn once<A: Algorithm<Options = O>>(
+    fn measure_once<A: Algorithm<Options = O>>(
         &self,
         node: NodeId,
         request: &A::Request,
-        tells: &dyn Fn(&A::Event) -> bool,
+        is_decision: &dyn Fn(&A::Event) -> bool,
     ) -> Result<Decision, String> {
         let mut world = self.world::<A>()?;
-        let place = world
+        let node_index = world
             .members()
             .position(node)
             .ok_or_else(|| format!("no node {node}"))?;
@@ -156,36 +156,39 @@ impl<O: Clone> Laboratory<O> {
             sequential_writes: 0,
         };
         let mut decision = Decision::default();
-        let mut knows = vec![false; self.nodes];
+        let mut has_learned = vec![false; self.nodes];
         let mut counts = world.counts();
-        if let Some(told) = &mut world.told {
-            told.clear();
+        if let Some(events) = &mut world.recorded_events {
+            events.clear();
         }
         world
-            .input(place, Input::Request(request.clone()))
+            .input(node_index, Input::Request(request.clone()))
             .map_err(|e| e.to_string())?;
         loop {
-            for (who, event) in world.told.take().unwrap_or_default() {
-                if let Some(at) = world.members().position(who)
-                    && tells(&event)
-                    && !knows[at]
+            for (reporter, event) in world.recorded_events.take().unwrap_or_default() {
+                if let Some(reporter_index) = world.members().position(reporter)
+                    && is_decision(&event)
+                    && !has_learned[reporter_index]
                 {
-                    knows[at] = true;
-                    if at == place {
+                    has_learned[reporter_index] = true;
+                    if reporter_index == node_index {
                         decision.asked = cost(&world, counts);
                     }
-                    if knows.iter().all(|knows| *knows) {
+                    if has_learned.iter().all(|has_learned| *has_learned) {
                         decision.everybody = cost(&world, counts);
                     }
                 }
             }
-            world.told = Some(Vec::new());
-            if knows.iter().all(|knows| *knows) {
+            world.recorded_events = Some(Vec::new());
+            if has_learned.iter().all(|has_learned| *has_learned) {
                 break;
             }
             counts = world.counts();
             if world.now() > end || world.step().map_err(|e| e.to_string())? == Step::Idle {
-                let missing = knows.iter().filter(|knows| !**knows).count();
+                let missing = has_learned
+                    .iter()
+                    .filter(|has_learned| !**has_learned)
+                    .count();
                 return Err(format!("{missing} nodes know nothing after {:?}", LIMIT));
             }
         }
@@ -236,7 +239,8 @@ pub struct Verdict {
 
 impl<O: Clone> Duel<O> {
     /// Runs one duel. `request` builds a node's proposal, `attempt` is the message kind that starts
-    /// an attempt, such as `Prepare`, and `tells` returns whether an event reveals a decision.
+    /// an attempt, such as `Prepare`, and `is_decision` returns whether an event reveals a
+    /// decision.
     ///
     /// # Errors
     /// If the options are invalid, or an invariant is violated.
@@ -245,7 +249,7 @@ impl<O: Clone> Duel<O> {
         seed: u64,
         request: &dyn Fn(NodeId) -> A::Request,
         attempt: &'static str,
-        tells: &dyn Fn(&A::Event) -> bool,
+        is_decision: &dyn Fn(&A::Event) -> bool,
     ) -> Result<Verdict, String> {
         let members =
             Members::new((1..=self.nodes as u16).map(NodeId)).map_err(|e| e.to_string())?;
@@ -257,24 +261,28 @@ impl<O: Clone> Duel<O> {
         config.weather.drop = Rate(0);
         let mut world = World::<A>::new(seed, members, self.options.clone(), config)?;
         world.observe();
-        for place in 0..self.nodes {
-            world.start(place).map_err(|e| e.to_string())?;
+        for node_index in 0..self.nodes {
+            world.start(node_index).map_err(|e| e.to_string())?;
         }
-        let mut chance = super::Chance::new(seed, 1_000);
+        let mut rng = super::Chance::new(seed, 1_000);
         for proposer in 0..self.proposers.min(self.nodes) as u64 {
-            let at = Time::from_nanos(chance.below((self.spread * delay).max(1)));
-            world.call_at(at, proposer);
+            let start_at = Time::from_nanos(rng.below((self.spread * delay).max(1)));
+            world.call_at(start_at, proposer);
         }
         let cutoff = self.delay * u32::try_from(self.cutoff).unwrap_or(u32::MAX);
         let mut decided = None;
         while decided.is_none() && world.next().is_some_and(|next| next <= Time::ZERO + cutoff) {
             if let Step::Called(proposer) = world.step().map_err(|e| e.to_string())? {
-                let place = proposer as usize;
-                let input = Input::Request(request(NodeId(place as u16 + 1)));
-                world.input(place, input).map_err(|e| e.to_string())?;
+                let node_index = proposer as usize;
+                let input = Input::Request(request(NodeId(node_index as u16 + 1)));
+                world.input(node_index, input).map_err(|e| e.to_string())?;
             }
-            let told = world.told.as_mut().map(core::mem::take).unwrap_or_default();
-            if told.iter().any(|(_, event)| tells(event)) {
+            let events = world
+                .recorded_events
+                .as_mut()
+                .map(core::mem::take)
+                .unwrap_or_default();
+            if events.iter().any(|(_, event)| is_decision(event)) {
                 decided = Some(world.now().since(Time::ZERO));
             }
         }

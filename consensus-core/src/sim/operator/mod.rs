@@ -24,7 +24,7 @@ use readmission::{Move, Readmission, Style};
 const MILLI: u64 = 1_000_000;
 
 /// How many turns the operator waits for a response, or for a complete backup.
-const PATIENCE: u32 = 20;
+const TIMEOUT_TURNS: u32 = 20;
 
 /// Counts of an operator's actions in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -93,7 +93,7 @@ pub(super) struct Duties {
     pub(super) changes_members: bool,
     pub(super) loses_disks: bool,
     /// Keep nodes down, back up, restore, and readmit nodes in ways other than the manual's.
-    pub(super) mixes: bool,
+    pub(super) mixes_procedures: bool,
     pub(super) holds_nodes: bool,
 }
 
@@ -128,19 +128,19 @@ pub(super) enum Action {
 struct Pending {
     id: CallId,
     /// The node that was asked.
-    place: usize,
-    what: Manage,
+    node_index: usize,
+    request: Manage,
     /// The node whose readmission this request is part of.
     readmits: Option<usize>,
     turns: u32,
 }
 
 pub(super) struct Operator {
-    pub(super) chance: Chance,
+    pub(super) rng: Chance,
     pub(super) kind: NodeKind,
     duties: Duties,
     /// Mean time between two turns.
-    every: u64,
+    mean_interval: u64,
     /// The operator removes initial members first, until none is left.
     replaces_all: bool,
     /// One in this many turns destroys a disk.
@@ -159,16 +159,16 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn draw(seed: u64, kind: NodeKind, duties: Duties) -> Self {
-        let mut chance = Chance::new(seed, purpose::OPERATOR);
-        let restores = duties.mixes && kind != NodeKind::Shards && chance.one_in(1, 6);
+        let mut rng = Chance::new(seed, purpose::OPERATOR);
+        let restores = duties.mixes_procedures && kind != NodeKind::Shards && rng.one_in(1, 6);
         Self {
             kind,
             duties,
-            every: chance.within(5 * MILLI..=60 * MILLI),
-            replaces_all: chance.one_in(1, 3),
-            loses_every: 2 << chance.below(4),
-            restore_in: restores.then(|| chance.within(10..=150)),
-            chance,
+            mean_interval: rng.within(5 * MILLI..=60 * MILLI),
+            replaces_all: rng.one_in(1, 3),
+            loses_every: 2 << rng.below(4),
+            restore_in: restores.then(|| rng.within(10..=150)),
+            rng,
             maintenance: 0,
             readmissions: Vec::new(),
             pending: None,
@@ -179,7 +179,7 @@ impl Operator {
 
     /// The time until the operator's next turn.
     pub(super) fn pause(&mut self) -> u64 {
-        1 + self.chance.exponential(self.every)
+        1 + self.rng.exponential(self.mean_interval)
     }
 
     pub(super) const fn rejects_clients(&self) -> bool {
@@ -195,19 +195,19 @@ impl Operator {
     pub(super) fn act(&mut self, view: &View<'_>, id: CallId, unused: DiskId) -> Option<Action> {
         if let Some(pending) = &mut self.pending {
             pending.turns += 1;
-            let (place, asked) = (pending.place, pending.id);
-            return (pending.turns >= PATIENCE).then(|| {
-                self.responded(view, asked, &Answer::Unknown);
-                Action::Abandon(place, asked)
+            let (node_index, call_id) = (pending.node_index, pending.id);
+            return (pending.turns >= TIMEOUT_TURNS).then(|| {
+                self.responded(view, call_id, &Answer::Unknown);
+                Action::Abandon(node_index, call_id)
             });
         }
         if let Some(action) = self.restore(view) {
             return Some(action);
         }
         let (mut readmits, count) = (None, self.readmissions.len());
-        let action = if count > 0 && self.chance.one_in(3, 4) {
-            let readmission = &mut self.readmissions[self.chance.below(count as u64) as usize];
-            readmits = Some(readmission.place);
+        let action = if count > 0 && self.rng.one_in(3, 4) {
+            let readmission = &mut self.readmissions[self.rng.below(count as u64) as usize];
+            readmits = Some(readmission.node_index);
             match readmission.next(view, unused) {
                 Move::Act(action) => action,
                 Move::Change(change) => self.change(view, vec![change])?,
@@ -215,11 +215,11 @@ impl Operator {
         } else {
             self.choose(view)?
         };
-        if let Action::Manage(place, what) = &action {
+        if let Action::Manage(node_index, request) = &action {
             self.pending = Some(Pending {
                 id,
-                place: *place,
-                what: what.clone(),
+                node_index: *node_index,
+                request: request.clone(),
                 readmits,
                 turns: 0,
             });
@@ -229,13 +229,13 @@ impl Operator {
 
     fn restore(&mut self, view: &View<'_>) -> Option<Action> {
         if self.restore_in.take_if(|turns| *turns == 0).is_some() {
-            self.maintenance = PATIENCE;
+            self.maintenance = TIMEOUT_TURNS;
         }
         self.restore_in = self.restore_in.map(|turns| turns - 1);
         self.maintenance = self.maintenance.checked_sub(1)?;
         if self.maintenance == 0 {
             // No backup was complete in time. The operator tries again later.
-            self.restore_in = Some(self.chance.within(30..=150));
+            self.restore_in = Some(self.rng.within(30..=150));
         }
         Some(match view.leader {
             Some(leader) if self.maintenance % 4 == 3 => Action::BackUp(leader),
@@ -252,30 +252,37 @@ impl Operator {
 
     /// Chooses a new action.
     fn choose(&mut self, view: &View<'_>) -> Option<Action> {
-        let place = self.chance.below(view.nodes.len() as u64) as usize;
-        let node = &view.nodes[place];
-        let is_member = view.newest().iter().any(|it| view.is_member(place, it));
-        if self.duties.loses_disks && self.chance.below(self.loses_every) == 0 {
+        let node_index = self.rng.below(view.nodes.len() as u64) as usize;
+        let node = &view.nodes[node_index];
+        let is_member = view
+            .newest()
+            .iter()
+            .any(|roster| view.is_member(node_index, roster));
+        if self.duties.loses_disks && self.rng.below(self.loses_every) == 0 {
             // A node that has left comes back by the same steps.
-            let is_idle = self.readmissions.iter().all(|it| it.place != place);
+            let is_idle = self
+                .readmissions
+                .iter()
+                .all(|readmission| readmission.node_index != node_index);
             let has_history = is_member || node.is_destroyed;
-            let may_begin = self.duties.mixes || self.readmissions.is_empty();
-            let loses = is_idle && has_history && may_begin && self.can_spare(view, place);
-            return loses.then_some(Action::LoseDisk(place));
+            let may_begin = self.duties.mixes_procedures || self.readmissions.is_empty();
+            let loses = is_idle && has_history && may_begin && self.can_spare(view, node_index);
+            return loses.then_some(Action::LoseDisk(node_index));
         }
-        match self.chance.below(16) {
+        match self.rng.below(16) {
             0 if self.duties.holds_nodes && is_member => {
-                let works = |other: usize| other != place && !view.nodes[other].is_held;
-                view.has_quorums(&works).then_some(Action::Hold(place))
+                let is_available = |other: usize| other != node_index && !view.nodes[other].is_held;
+                view.has_quorums(&is_available)
+                    .then_some(Action::Hold(node_index))
             }
             // A node that the group needs returns soon. Any other may miss several memberships.
             1..=4 if node.is_held && is_member => {
                 let is_needed = !view.has_quorums(&|other| !view.nodes[other].is_held);
-                (is_needed || self.chance.one_in(1, 4)).then_some(Action::Release(place))
+                (is_needed || self.rng.one_in(1, 4)).then_some(Action::Release(node_index))
             }
-            5 if self.duties.mixes && self.kind != NodeKind::Shards => {
+            5 if self.duties.mixes_procedures && self.kind != NodeKind::Shards => {
                 self.done.backups += 1;
-                Some(Action::BackUp(place))
+                Some(Action::BackUp(node_index))
             }
             _ if self.duties.changes_members => self.choose_change(view),
             _ => None,
@@ -284,62 +291,73 @@ impl Operator {
 
     fn choose_change(&mut self, view: &View<'_>) -> Option<Action> {
         let newest = view.newest();
-        let roster = self.chance.pick(&newest)?;
-        let places = |wanted: &dyn Fn(usize, NodeId) -> bool| -> Vec<usize> {
-            let is_idle = |place: &usize| self.readmissions.iter().all(|it| it.place != *place);
+        let roster = self.rng.pick(&newest)?;
+        let nodes_where = |predicate: &dyn Fn(usize, NodeId) -> bool| -> Vec<usize> {
+            let is_idle = |node_index: &usize| {
+                self.readmissions
+                    .iter()
+                    .all(|readmission| readmission.node_index != *node_index)
+            };
             let all = (0..view.nodes.len()).filter(is_idle);
-            all.filter(|place| wanted(*place, view.nodes[*place].id))
+            all.filter(|node_index| predicate(*node_index, view.nodes[*node_index].id))
                 .collect()
         };
-        let has = |list: &[Member], node| list.iter().any(|member| member.node == node);
-        let voters = places(&|_, node| has(&roster.members.voters, node));
-        let learners = places(&|_, node| has(&roster.members.learners, node));
-        let absent = places(&|place, node| {
-            let disk = view.nodes[place].disk;
+        let contains = |list: &[Member], node| list.iter().any(|member| member.node == node);
+        let voters = nodes_where(&|_, node| contains(&roster.members.voters, node));
+        let learners = nodes_where(&|_, node| contains(&roster.members.learners, node));
+        let absent = nodes_where(&|node_index, node| {
+            let disk = view.nodes[node_index].disk;
             let stays_out = self.replaces_all && disk.is_initial() && self.kind != NodeKind::Shards;
-            roster.members.find(node).is_none() && !view.nodes[place].is_destroyed && !stays_out
+            roster.members.find(node).is_none()
+                && !view.nodes[node_index].is_destroyed
+                && !stays_out
         });
         // A node that is held down usually stays a member, so that it returns to a changed group.
-        let leaving = places(&|place, node| {
-            let (it, replaces_all) = (&view.nodes[place], self.replaces_all);
-            has(&roster.members.voters, node)
-                && !it.is_held
-                && (it.disk.is_initial() || !replaces_all)
+        let leaving = nodes_where(&|node_index, node| {
+            let (node_view, replaces_all) = (&view.nodes[node_index], self.replaces_all);
+            contains(&roster.members.voters, node)
+                && !node_view.is_held
+                && (node_view.disk.is_initial() || !replaces_all)
         });
-        let mut pick = |places: &[usize]| self.chance.pick(places);
+        let mut pick = |candidates: &[usize]| self.rng.pick(candidates);
         let (voter, learner, absent) = (pick(&voters), pick(&learners), pick(&absent));
-        let leaving = pick(&leaving).or(voter.filter(|_| self.chance.one_in(1, 4)));
-        let id = |place: Option<usize>| place.map(|place| view.nodes[place].id);
-        let shrinks = roster.members.voters.len() > 2 || self.chance.one_in(1, 4);
+        let leaving = pick(&leaving).or(voter.filter(|_| self.rng.one_in(1, 4)));
+        let id = |node_index: Option<usize>| node_index.map(|node_index| view.nodes[node_index].id);
+        let shrinks = roster.members.voters.len() > 2 || self.rng.one_in(1, 4);
         let is_joint = self.kind != NodeKind::Shards;
-        let changes = match self.chance.below(12) {
-            0 => return Some(Action::Manage(self.asked(view)?, Manage::Transfer(None))),
+        let changes = match self.rng.below(12) {
+            0 => {
+                return Some(Action::Manage(
+                    self.pick_target(view)?,
+                    Manage::Transfer(None),
+                ));
+            }
             // It leads already: nothing would be transferred.
             1 if voter == view.leader || !is_joint => return None,
             1 => {
                 // A node may request a transfer to itself.
-                let asked = [view.leader?, voter?][self.chance.below(2) as usize];
-                return Some(Action::Manage(asked, Manage::Transfer(id(voter))));
+                let target = [view.leader?, voter?][self.rng.below(2) as usize];
+                return Some(Action::Manage(target, Manage::Transfer(id(voter))));
             }
             2 if shrinks => vec![MemberChange::Demote(id(voter)?)],
-            3 if shrinks && (is_joint || self.chance.one_in(1, 3)) => {
+            3 if shrinks && (is_joint || self.rng.one_in(1, 3)) => {
                 vec![MemberChange::Remove(id(leaving)?)]
             }
             4 | 5 if is_joint => vec![
                 MemberChange::Promote(id(learner)?),
                 MemberChange::Remove(id(leaving)?),
             ],
-            6 if self.chance.one_in(1, 3) => vec![MemberChange::Remove(id(learner)?)],
+            6 if self.rng.one_in(1, 3) => vec![MemberChange::Remove(id(learner)?)],
             2..=8 => vec![MemberChange::Promote(id(learner)?)],
             _ => {
                 let node = &view.nodes[absent?];
                 let is_new = node.disk == OwnDisk::new_node(node.disk.id());
-                if node.is_held && self.chance.one_in(1, 2) {
+                if node.is_held && self.rng.one_in(1, 2) {
                     return Some(Action::Release(absent?));
                 }
                 vec![MemberChange::AddLearner(Member {
                     node: node.id,
-                    disk: match is_new && self.chance.one_in(1, 3) {
+                    disk: match is_new && self.rng.one_in(1, 3) {
                         true => DiskId::default(),
                         false => node.disk.id(),
                     },
@@ -351,42 +369,55 @@ impl Operator {
     }
 
     fn change(&mut self, view: &View<'_>, changes: Vec<MemberChange>) -> Option<Action> {
-        let place = self.asked(view).filter(|_| view.survives(&changes))?;
-        Some(Action::Manage(place, Manage::Change(changes)))
+        let node_index = self.pick_target(view).filter(|_| view.survives(&changes))?;
+        Some(Action::Manage(node_index, Manage::Change(changes)))
     }
 
     /// The node that gets a request.
-    fn asked(&mut self, view: &View<'_>) -> Option<usize> {
+    fn pick_target(&mut self, view: &View<'_>) -> Option<usize> {
         if self.kind != NodeKind::Shards {
             return view.leader;
         }
         // Any machine can forward the request to the leaders of all shards.
         let all = 0..view.nodes.len();
-        let able = all.filter(|it| view.nodes[*it].is_running && view.is_member_everywhere(*it));
-        self.chance.pick(&able.collect::<Vec<_>>())
+        let eligible = all.filter(|node_index| {
+            view.nodes[*node_index].is_running && view.is_member_everywhere(*node_index)
+        });
+        self.rng.pick(&eligible.collect::<Vec<_>>())
     }
 
-    /// Whether the group can afford to lose the disk at `place`, whatever the outcome of earlier
-    /// requests.
-    pub(super) fn can_spare(&self, view: &View<'_>, place: usize) -> bool {
-        let is_changing = |pending: &Pending| matches!(pending.what, Manage::Change(_));
+    /// Whether the group can afford to lose the disk at `node_index`, whatever the outcome of
+    /// earlier requests.
+    pub(super) fn can_spare(&self, view: &View<'_>, node_index: usize) -> bool {
+        let is_changing = |pending: &Pending| matches!(pending.request, Manage::Change(_));
         let is_certain = !self.is_uncertain && !self.pending.as_ref().is_some_and(is_changing);
-        is_certain && view.has_quorums(&|other| other != place)
+        is_certain && view.has_quorums(&|other| other != node_index)
     }
 
-    /// Starts the readmission of the node at `place`, whose disk is lost. Returns its first action.
-    pub(super) fn lose_disk(&mut self, view: &View<'_>, place: usize, unused: DiskId) -> Action {
-        let style = match (self.kind, self.chance.below(8)) {
-            _ if !self.duties.mixes => Style::StartAfterAdding,
+    /// Starts the readmission of the node at `node_index`, whose disk is lost. Returns its first
+    /// action.
+    pub(super) fn lose_disk(
+        &mut self,
+        view: &View<'_>,
+        node_index: usize,
+        unused: DiskId,
+    ) -> Action {
+        let style = match (self.kind, self.rng.below(8)) {
+            _ if !self.duties.mixes_procedures => Style::StartAfterAdding,
             // The machine's other groups keep running.
             (NodeKind::Host, _) | (_, 0 | 1) => Style::StartFirst,
             (_, 2) => Style::Unnamed,
             (NodeKind::Single, 3) => Style::Retire,
             _ => Style::StartAfterAdding,
         };
-        self.done.disks_lost += u64::from(view.newest().iter().any(|it| view.is_member(place, it)));
-        self.readmissions.retain(|it| it.place != place);
-        let mut readmission = Readmission::new(place, style);
+        self.done.disks_lost += u64::from(
+            view.newest()
+                .iter()
+                .any(|roster| view.is_member(node_index, roster)),
+        );
+        self.readmissions
+            .retain(|readmission| readmission.node_index != node_index);
+        let mut readmission = Readmission::new(node_index, style);
         let Move::Act(action) = readmission.next(view, unused) else {
             unreachable!("a readmission begins with the loss of a disk");
         };
@@ -395,33 +426,35 @@ impl Operator {
     }
 
     /// Handles the response to the request `id`.
-    pub(super) fn responded(&mut self, view: &View<'_>, id: CallId, answer: &Answer) -> Response {
+    pub(super) fn responded(&mut self, view: &View<'_>, id: CallId, reply: &Answer) -> Response {
         let Some(pending) = self.pending.take_if(|pending| pending.id == id) else {
             return Response::default();
         };
-        let is_done = matches!(answer, Answer::Done(_));
-        let changes = match pending.what {
+        let is_done = matches!(reply, Answer::Done(_));
+        let changes = match pending.request {
             Manage::Transfer(to) => {
                 self.done.transferred += u64::from(is_done && to.is_some());
                 return Response::default();
             }
             Manage::Change(changes) => changes,
         };
-        self.is_uncertain = !is_done && (self.is_uncertain || *answer == Answer::Unknown);
+        self.is_uncertain = !is_done && (self.is_uncertain || *reply == Answer::Unknown);
         let mut response = Response {
             is_settled: is_done,
             action: None,
         };
         let mut readmissions = self.readmissions.iter();
-        if let Some(at) = readmissions.position(|it| Some(it.place) == pending.readmits) {
-            if self.readmissions[at].responded(view, answer) {
-                let style = self.readmissions.swap_remove(at).style;
+        if let Some(position) =
+            readmissions.position(|readmission| Some(readmission.node_index) == pending.readmits)
+        {
+            if self.readmissions[position].responded(view, reply) {
+                let style = self.readmissions.swap_remove(position).style;
                 self.done.readmitted += u64::from(style != Style::Retire);
             }
             return response;
         }
         for change in changes.iter().filter(|_| is_done) {
-            let place_of = |node| view.nodes.iter().position(|it| it.id == node);
+            let place_of = |node| view.nodes.iter().position(|node_view| node_view.id == node);
             match change {
                 MemberChange::AddLearner(member) => {
                     self.done.added += 1;
@@ -432,7 +465,7 @@ impl Operator {
                 // destroyed immediately. Otherwise it keeps running.
                 MemberChange::Remove(node) => {
                     self.done.removed += 1;
-                    if self.kind == NodeKind::Single && self.chance.one_in(1, 2) {
+                    if self.kind == NodeKind::Single && self.rng.one_in(1, 2) {
                         response.action = place_of(*node).map(Action::Destroy);
                     }
                 }

@@ -44,16 +44,16 @@ pub(super) enum Move {
 /// The readmission of one node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Readmission {
-    pub(super) place: usize,
+    pub(super) node_index: usize,
     pub(super) style: Style,
     step: Step,
     disk: DiskId,
 }
 
 impl Readmission {
-    pub(super) fn new(place: usize, style: Style) -> Self {
+    pub(super) fn new(node_index: usize, style: Style) -> Self {
         Self {
-            place,
+            node_index,
             style,
             step: Step::Format,
             disk: DiskId::default(),
@@ -62,13 +62,13 @@ impl Readmission {
 
     /// `unused` is an ID for the next disk.
     pub(super) fn next(&mut self, view: &View<'_>, unused: DiskId) -> Move {
-        let (place, node) = (self.place, view.nodes[self.place].id);
+        let (node_index, node) = (self.node_index, view.nodes[self.node_index].id);
         match self.step {
             Step::Format => {
                 (self.disk, self.step) = (unused, Step::Remove);
                 Move::Act(match self.style {
-                    Style::StartFirst => Action::Replace(place, OwnDisk::replacement(unused)),
-                    _ => Action::Destroy(place),
+                    Style::StartFirst => Action::Replace(node_index, OwnDisk::replacement(unused)),
+                    _ => Action::Destroy(node_index),
                 })
             }
             Step::Remove => Move::Change(MemberChange::Remove(node)),
@@ -83,18 +83,18 @@ impl Readmission {
             Step::Start(entry) => {
                 self.step = Step::Promote;
                 let disk = OwnDisk::replacement(self.disk).or_unnamed_from(entry);
-                Move::Act(Action::Replace(place, disk))
+                Move::Act(Action::Replace(node_index, disk))
             }
             Step::Promote => Move::Change(MemberChange::Promote(node)),
         }
     }
 
     /// Takes the response to the last change. Returns whether the procedure is over.
-    pub(super) fn responded(&mut self, view: &View<'_>, answer: &Answer) -> bool {
-        let node = view.nodes[self.place].id;
-        let is_impossible = *answer == Answer::Refused(Refusal::Impossible);
-        let is_done = matches!(answer, Answer::Done(_));
-        self.step = match (self.step, answer) {
+    pub(super) fn responded(&mut self, view: &View<'_>, response: &Answer) -> bool {
+        let node = view.nodes[self.node_index].id;
+        let is_impossible = *response == Answer::Refused(Refusal::Impossible);
+        let is_done = matches!(response, Answer::Done(_));
+        self.step = match (self.step, response) {
             (Step::Remove, _) if is_done || is_impossible => match self.style {
                 Style::Retire => return true,
                 _ => Step::Add,
@@ -105,14 +105,17 @@ impl Readmission {
                 Step::Start(entry.expect("the response to a change is its index"))
             }
             // An operator repeats the whole command, which formats another disk.
-            (Step::Add, _) if is_impossible || *answer == Answer::Unknown => Step::Format,
+            (Step::Add, _) if is_impossible || *response == Answer::Unknown => Step::Format,
             (Step::Promote, _) if is_done => return true,
             // Either an earlier attempt succeeded, or the node that was asked is behind.
             (Step::Promote, _) if is_impossible => {
                 let newest = view.newest();
-                let mut listed = newest.iter().filter(|it| it.members.find(node).is_some());
+                let mut rosters_with_node = newest
+                    .iter()
+                    .filter(|roster| roster.members.find(node).is_some());
                 let is_learner = |member: &Member| member.node == node;
-                return listed.all(|it| !it.members.learners.iter().any(is_learner));
+                return rosters_with_node
+                    .all(|roster| !roster.members.learners.iter().any(is_learner));
             }
             (step, _) => step,
         };

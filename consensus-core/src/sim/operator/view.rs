@@ -34,8 +34,11 @@ impl View<'_> {
     pub(in crate::sim) fn newest(&self) -> Vec<&Roster> {
         let mut newest: Vec<&Roster> = Vec::new();
         for roster in self.nodes.iter().flat_map(|node| &node.rosters) {
-            match newest.iter_mut().find(|known| known.log == roster.log) {
-                Some(known) if known.committed < roster.committed => *known = roster,
+            match newest
+                .iter_mut()
+                .find(|existing| existing.log == roster.log)
+            {
+                Some(existing) if existing.committed < roster.committed => *existing = roster,
                 Some(_) => {}
                 None => newest.push(roster),
             }
@@ -43,10 +46,11 @@ impl View<'_> {
         newest
     }
 
-    /// Whether the nodes for which `works` holds are a quorum of every membership that may decide.
-    pub(in crate::sim) fn has_quorums(&self, works: &dyn Fn(usize) -> bool) -> bool {
+    /// Whether the nodes for which `is_available` holds are a quorum of every membership that may
+    /// decide.
+    pub(in crate::sim) fn has_quorums(&self, is_available: &dyn Fn(usize) -> bool) -> bool {
         let mut all = self.memberships.iter();
-        all.all(|seen| self.is_quorum(seen.index, &seen.members, works))
+        all.all(|seen| self.is_quorum(seen.index, &seen.members, is_available))
     }
 
     /// Whether the nodes with intact disks are a quorum of every membership that `changes` lead to.
@@ -57,12 +61,19 @@ impl View<'_> {
         })
     }
 
-    fn is_quorum(&self, index: Index, members: &Membership, works: &dyn Fn(usize) -> bool) -> bool {
+    fn is_quorum(
+        &self,
+        index: Index,
+        members: &Membership,
+        is_available: &dyn Fn(usize) -> bool,
+    ) -> bool {
         let counts = |voter: &&Member| {
-            let place = self.nodes.iter().position(|node| node.id == voter.node);
-            place.is_some_and(|place| {
-                let node = &self.nodes[place];
-                works(place) && !node.is_destroyed && node.disk.is_meant_by(index, voter)
+            let node_index = self.nodes.iter().position(|node| node.id == voter.node);
+            node_index.is_some_and(|node_index| {
+                let node = &self.nodes[node_index];
+                is_available(node_index)
+                    && !node.is_destroyed
+                    && node.disk.is_meant_by(index, voter)
             })
         };
         [&members.voters, &members.outgoing].iter().all(|voters| {
@@ -71,23 +82,27 @@ impl View<'_> {
         })
     }
 
-    /// Whether `roster` lists the node at `place` with its current disk.
-    pub(in crate::sim) fn is_member(&self, place: usize, roster: &Roster) -> bool {
-        let node = &self.nodes[place];
+    /// Whether `roster` lists the node at `node_index` with its current disk.
+    pub(in crate::sim) fn is_member(&self, node_index: usize, roster: &Roster) -> bool {
+        let node = &self.nodes[node_index];
         node.disk.is_in(node.id, roster.index, &roster.members)
     }
 
     /// Whether any membership that may decide lists the node with its current disk.
-    pub(in crate::sim) fn may_be_member(&self, place: usize) -> bool {
-        let (node, mut all) = (&self.nodes[place], self.memberships.iter());
+    pub(in crate::sim) fn may_be_member(&self, node_index: usize) -> bool {
+        let (node, mut all) = (&self.nodes[node_index], self.memberships.iter());
         all.any(|seen| node.disk.is_in(node.id, seen.index, &seen.members))
     }
 
     /// Whether every membership of the node's own logs lists it with its current disk.
-    pub(in crate::sim) fn is_member_everywhere(&self, place: usize) -> bool {
-        let node = &self.nodes[place];
-        let is_own = |seen: &&SeenMembership| node.rosters.iter().any(|own| own.log == seen.log);
-        let mut own = self.memberships.iter().filter(is_own);
-        own.all(|seen| node.disk.is_in(node.id, seen.index, &seen.members))
+    pub(in crate::sim) fn is_member_everywhere(&self, node_index: usize) -> bool {
+        let node = &self.nodes[node_index];
+        let is_own = |seen: &&SeenMembership| {
+            node.rosters
+                .iter()
+                .any(|own_roster| own_roster.log == seen.log)
+        };
+        let mut own_memberships = self.memberships.iter().filter(is_own);
+        own_memberships.all(|seen| node.disk.is_in(node.id, seen.index, &seen.members))
     }
 }

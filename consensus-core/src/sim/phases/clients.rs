@@ -1,6 +1,6 @@
 //! The clients of a simulated run: their requests, choice of node, and handling of responses.
 
-use super::{Client, MILLI, OPERATOR, OWED, Phase, Phases, Received};
+use super::{Client, MILLI, OPERATOR, Phase, Phases, REQUIRED_OPERATIONS, ReceivedCall};
 use crate::{
     ClientId, Contract, NodeId, Sequence, Time, Violation,
     service::{Answer, Call, CallId, Manage, Refusal},
@@ -10,26 +10,28 @@ use alloc::format;
 use bytes::Bytes;
 
 impl Phases<'_> {
-    pub(super) fn later(&mut self, client: usize, mean: u64) {
-        let at = self.world.now + 1 + self.chance.exponential(mean);
-        self.world
-            .call_at(Time::from_nanos(at), Callback::Client(client as u32).word());
+    pub(super) fn schedule_client(&mut self, client: usize, mean: u64) {
+        let due_at = self.world.now + 1 + self.rng.exponential(mean);
+        self.world.call_at(
+            Time::from_nanos(due_at),
+            Callback::Client(client as u32).word(),
+        );
     }
 
-    pub(super) fn somewhere(&mut self) -> usize {
+    pub(super) fn pick_node(&mut self) -> usize {
         if self.core.is_empty() && self.operator.is_some() {
             // Clients do not know spare nodes or permanently lost ones.
-            let mut known = self.intact();
-            known.retain(|place| !self.world.nodes[*place].is_held);
-            self.chance.pick(&known).unwrap_or_default()
+            let mut candidates = self.intact();
+            candidates.retain(|node_index| !self.world.nodes[*node_index].is_held);
+            self.rng.pick(&candidates).unwrap_or_default()
         } else if self.core.is_empty() {
-            self.chance.below(self.world.nodes.len() as u64) as usize
+            self.rng.below(self.world.nodes.len() as u64) as usize
         } else {
-            self.core[self.chance.below(self.core.len() as u64) as usize]
+            self.core[self.rng.below(self.core.len() as u64) as usize]
         }
     }
 
-    pub(super) fn ask(&mut self, client: usize) -> Result<(), Violation> {
+    pub(super) fn send_call(&mut self, client: usize) -> Result<(), Violation> {
         if self.clients[client].call.is_some() {
             return Ok(());
         }
@@ -46,7 +48,7 @@ impl Phases<'_> {
             return self.send(client, sequence, body);
         }
         let body = match self.phase {
-            Phase::Safety if self.left == 0 => {
+            Phase::Safety if self.operations_left == 0 => {
                 if self.clients.iter().all(|client| client.call.is_none()) {
                     self.phase = Phase::Lingering;
                 }
@@ -54,18 +56,18 @@ impl Phases<'_> {
             }
             Phase::Lingering => return Ok(()),
             Phase::Safety => {
-                self.left -= 1;
-                self.workload.next(client as u32, now, &mut self.chance)
+                self.operations_left -= 1;
+                self.workload.next(client as u32, now, &mut self.rng)
             }
             Phase::Liveness => {
-                if self.clients[client].done >= OWED {
+                if self.clients[client].done >= REQUIRED_OPERATIONS {
                     self.close();
                     return Ok(());
                 }
-                self.workload.next(client as u32, now, &mut self.chance)
+                self.workload.next(client as u32, now, &mut self.rng)
             }
             Phase::Closing => {
-                let Some((place, body)) = self.closing.last().cloned() else {
+                let Some((node_index, body)) = self.closing.last().cloned() else {
                     return Ok(());
                 };
                 if self.world.contract == Contract::AtomicCommit
@@ -74,7 +76,7 @@ impl Phases<'_> {
                     // Only the node itself can report what it holds. In other contracts, the client
                     // returns to the intended node periodically, in case a hint has sent it
                     // elsewhere.
-                    self.clients[client].place = place;
+                    self.clients[client].node_index = node_index;
                 }
                 self.workload.ask(client as u32, now, body.clone());
                 body
@@ -86,15 +88,15 @@ impl Phases<'_> {
     }
 
     fn send(&mut self, client: usize, sequence: u64, body: Bytes) -> Result<(), Violation> {
-        if self.phase == Phase::Safety && self.chance.one_in(1, 6) {
-            self.clients[client].place = self.somewhere();
+        if self.phase == Phase::Safety && self.rng.one_in(1, 6) {
+            self.clients[client].node_index = self.pick_node();
         }
         self.calls += 1;
         let id = CallId(u64::from(self.calls) << 16 | client as u64);
         let me = &mut self.clients[client];
         (me.sequence, me.body) = (sequence, body.clone());
-        me.call = Some((id, me.place));
-        let place = me.place;
+        me.call = Some((id, me.node_index));
+        let node_index = me.node_index;
         let call = Call {
             id,
             client: ClientId(client as u128 + 1),
@@ -106,19 +108,19 @@ impl Phases<'_> {
             Phase::Safety => self.behaviour.timeout,
             _ => self.behaviour.timeout.max(5_000 * MILLI),
         };
-        let at = Time::from_nanos(self.world.now + timeout);
+        let due_at = Time::from_nanos(self.world.now + timeout);
         self.world
-            .call_at(at, Callback::Timeout(client as u32, self.calls).word());
-        let is_owed = self.has_sessions && self.core.contains(&place);
-        let only_reads = is_owed && self.world.only_reads(place, &call);
-        if !self.world.call(place, call)? {
-            self.answered(client, &Answer::Refused(Refusal::ShuttingDown));
+            .call_at(due_at, Callback::Timeout(client as u32, self.calls).word());
+        let is_owed = self.has_sessions && self.core.contains(&node_index);
+        let only_reads = is_owed && self.world.only_reads(node_index, &call);
+        if !self.world.call(node_index, call)? {
+            self.on_response(client, &Answer::Refused(Refusal::ShuttingDown));
         } else if is_owed {
-            self.received.push(Received {
+            self.received.push(ReceivedCall {
                 id,
-                place,
+                node_index,
                 only_reads,
-                answer: None,
+                response: None,
                 overtaken_by: None,
             });
         }
@@ -126,36 +128,36 @@ impl Phases<'_> {
         // that would depose it, and would reject every call forever.
         let stays_full =
             self.phase >= Phase::Liveness && self.world.contract == Contract::ReplicatedLog;
-        if (stays_full || self.world.may_rest()) && self.world.nodes[place].disk.full {
+        if (stays_full || self.world.may_quiesce()) && self.world.nodes[node_index].disk.full {
             let id = CallId(u64::from(self.calls) << 16 | OPERATOR);
-            self.world.manage(place, id, Manage::Transfer(None))?;
+            self.world.manage(node_index, id, Manage::Transfer(None))?;
         }
         Ok(())
     }
 
     pub(super) fn timeout(&mut self, client: usize, call: u32) -> Result<(), Violation> {
-        let Some((id, place)) = self.clients[client].call else {
+        let Some((id, node_index)) = self.clients[client].call else {
             return Ok(());
         };
         if id.0 >> 16 != u64::from(call) {
             return Ok(());
         }
         self.gives_up(id);
-        self.world.abandon(place, id)?;
-        self.answered(client, &Answer::Unknown);
+        self.world.abandon(node_index, id)?;
+        self.on_response(client, &Answer::Unknown);
         Ok(())
     }
 
-    pub(super) fn answers(&mut self) -> Result<(), Violation> {
-        while let Some((_, id, answer)) = self.world.answers.pop() {
+    pub(super) fn handle_responses(&mut self) -> Result<(), Violation> {
+        while let Some((_, id, response)) = self.world.responses.pop() {
             if id.0 & 0xffff == OPERATOR {
-                self.on_operator_response(id, &answer)?;
+                self.on_operator_response(id, &response)?;
                 continue;
             }
             // Record the response even if it is too late for the client.
             let mut received = self.received.iter_mut().rev();
             if let Some(call) = received.find(|call| call.id == id) {
-                call.answer = Some(answer.clone());
+                call.response = Some(response.clone());
             }
             let client = (id.0 & 0xffff) as usize;
             // Ignore it if the client has abandoned the call.
@@ -163,7 +165,7 @@ impl Phases<'_> {
                 .call
                 .is_some_and(|(waiting, _)| waiting == id)
             {
-                self.answered(client, &answer);
+                self.on_response(client, &response);
             }
         }
         Ok(())
@@ -171,12 +173,12 @@ impl Phases<'_> {
 
     /// Whether a client retries its call after this response. The service must execute the call
     /// only once.
-    fn repeats(&mut self, client: usize, answer: &Answer) -> bool {
-        match answer {
+    fn repeats(&mut self, client: usize, response: &Answer) -> bool {
+        match response {
             Answer::Done(_) => false,
             Answer::Unknown => {
-                let chance = self.repeating.as_mut();
-                self.phase < Phase::Closing && chance.is_some_and(|chance| chance.one_in(3, 4))
+                let rng = self.repeating.as_mut();
+                self.phase < Phase::Closing && rng.is_some_and(|rng| rng.one_in(3, 4))
             }
             // This attempt was not executed, but an earlier one may have been.
             Answer::Refused(refusal) => {
@@ -185,23 +187,23 @@ impl Phases<'_> {
         }
     }
 
-    fn answered(&mut self, client: usize, answer: &Answer) {
+    fn on_response(&mut self, client: usize, response: &Answer) {
         let now = self.world.now();
         self.clients[client].call = None;
         let opening = !self.clients[client].opened;
-        let repeats = !opening && self.repeats(client, answer);
+        let repeats = !opening && self.repeats(client, response);
         self.clients[client].repeats = repeats;
         if !opening && !repeats {
-            self.workload.answered(client as u32, now, answer);
+            self.workload.answered(client as u32, now, response);
         }
-        let mut pause = self.behaviour.think;
-        match answer {
+        let mut pause = self.behaviour.think_time;
+        match response {
             Answer::Done(_) if opening => {
                 self.clients[client].refused = 0;
                 self.clients[client].opened = true;
             }
             // In the safety phase, any result counts.
-            Answer::Done(_) if self.phase > Phase::Safety && !self.workload.is_done(answer) => {
+            Answer::Done(_) if self.phase > Phase::Safety && !self.workload.is_done(response) => {
                 self.answered += 1;
                 let me = &mut self.clients[client];
                 me.refused = (me.refused + 1).min(6);
@@ -221,8 +223,8 @@ impl Phases<'_> {
                     self.answered += 1;
                     self.unknown += 1;
                 }
-                if self.chance.one_in(1, 2) {
-                    self.clients[client].place = self.somewhere();
+                if self.rng.one_in(1, 2) {
+                    self.clients[client].node_index = self.pick_node();
                 }
             }
             Answer::Refused(refusal) => {
@@ -232,7 +234,7 @@ impl Phases<'_> {
                 // Certainly not executed, so the operation does not count. The deadline bounds the
                 // retries.
                 if self.phase == Phase::Safety && !opening && !repeats {
-                    self.left += 1;
+                    self.operations_left += 1;
                 }
                 let me = &mut self.clients[client];
                 me.refused = (me.refused + 1).min(6);
@@ -241,48 +243,48 @@ impl Phases<'_> {
                     Refusal::NotLeader(hint) => *hint,
                     _ => None,
                 };
-                self.clients[client].place = self.hinted(hint);
+                self.clients[client].node_index = self.hinted(hint);
             }
         }
-        self.later(client, pause);
+        self.schedule_client(client, pause);
     }
 
     fn hinted(&mut self, hint: Option<NodeId>) -> usize {
         // The hinted leader may be outside the core and broken, so occasionally try another node.
         match hint.and_then(|node| self.world.members.position(node)) {
-            Some(place) if self.chance.one_in(3, 4) => place,
-            _ => self.somewhere(),
+            Some(node_index) if self.rng.one_in(3, 4) => node_index,
+            _ => self.pick_node(),
         }
     }
 
     /// When every client is served, requests the closing reads at every node of the core.
     fn close(&mut self) {
-        let served = |client: &Client| client.done >= OWED && client.call.is_none();
+        let served = |client: &Client| client.done >= REQUIRED_OPERATIONS && client.call.is_none();
         if self.phase != Phase::Liveness || !self.clients.iter().all(served) {
             return;
         }
         self.phase = Phase::Closing;
         let bodies = self.workload.closing();
         for body in bodies.iter().rev() {
-            let places = self.core.iter().rev();
+            let node_indexes = self.core.iter().rev();
             self.closing
-                .extend(places.map(|place| (*place, body.clone())));
+                .extend(node_indexes.map(|node_index| (*node_index, body.clone())));
         }
-        self.turn();
+        self.next_closing_call();
     }
 
     fn closed(&mut self, client: usize) {
         if client == 0 {
             self.closing.pop();
-            self.turn();
+            self.next_closing_call();
         }
     }
 
-    fn turn(&mut self) {
+    fn next_closing_call(&mut self) {
         match self.closing.last() {
-            Some((place, _)) => {
-                self.clients[0].place = *place;
-                self.later(0, MILLI);
+            Some((node_index, _)) => {
+                self.clients[0].node_index = *node_index;
+                self.schedule_client(0, MILLI);
             }
             None if self.operator.is_some() => self.await_members(),
             None => self.phase = Phase::Over,

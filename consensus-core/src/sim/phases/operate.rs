@@ -23,20 +23,20 @@ pub(in crate::sim) enum MachineRequest {
     HealAll,
 }
 
-/// Calls `with` with the operator's view of `world`.
-fn view<T>(world: &dyn AnyWorld, with: &mut dyn FnMut(&View<'_>) -> T) -> T {
+/// Calls `callback` with the operator's view of `world`.
+fn view<T>(world: &dyn AnyWorld, callback: &mut dyn FnMut(&View<'_>) -> T) -> T {
     let identities = world.identities.as_ref();
     let identities = identities.expect("a run with an operator has identities");
     let nodes = world.nodes.iter().zip(&identities.nodes).enumerate();
-    let nodes = nodes.map(|(place, (node, identity))| NodeView {
+    let nodes = nodes.map(|(node_index, (node, identity))| NodeView {
         id: node.id,
         disk: identity.disk,
         is_running: node.is_running(),
         is_held: node.is_held,
         is_destroyed: node.disk.damage.is_some(),
-        rosters: world.rosters(place),
+        rosters: world.rosters(node_index),
     });
-    with(&View {
+    callback(&View {
         nodes: nodes.collect(),
         leader: leader(world),
         memberships: &identities.memberships,
@@ -51,14 +51,18 @@ pub(in crate::sim) fn choose_core(
     mut core: Vec<usize>,
     has_quorums: &dyn Fn(&[usize]) -> bool,
 ) -> Vec<usize> {
-    let mut chance = Chance::new(seed, purpose::CORE);
+    let mut rng = Chance::new(seed, purpose::CORE);
     let mut untried = core.clone();
-    if chance.one_in(1, 2) {
+    if rng.one_in(1, 2) {
         return core;
     }
     while !untried.is_empty() {
-        let place = untried.swap_remove(chance.below(untried.len() as u64) as usize);
-        let smaller: Vec<_> = core.iter().copied().filter(|it| *it != place).collect();
+        let node_index = untried.swap_remove(rng.below(untried.len() as u64) as usize);
+        let smaller: Vec<_> = core
+            .iter()
+            .copied()
+            .filter(|other| *other != node_index)
+            .collect();
         if has_quorums(&smaller) {
             core = smaller;
         }
@@ -73,8 +77,8 @@ impl Phases<'_> {
                 true => operator.pause(),
                 false => 50 * MILLI,
             };
-            let at = Time::from_nanos(self.world.now + pause);
-            self.world.call_at(at, Callback::Operator.word());
+            let due_at = Time::from_nanos(self.world.now + pause);
+            self.world.call_at(due_at, Callback::Operator.word());
         }
     }
 
@@ -98,7 +102,7 @@ impl Phases<'_> {
     pub(super) fn on_operator_response(
         &mut self,
         id: CallId,
-        answer: &Answer,
+        reply: &Answer,
     ) -> Result<(), Violation> {
         let Some(operator) = self
             .operator
@@ -109,10 +113,10 @@ impl Phases<'_> {
         };
         let kind = operator.kind;
         let response = view(&*self.world, &mut |view| {
-            operator.responded(view, id, answer)
+            operator.responded(view, id, reply)
         });
         if response.is_settled
-            && let Answer::Done(entry) = answer
+            && let Answer::Done(entry) = reply
         {
             let entry = Index::take(&mut Decoder::new(entry.clone())).unwrap_or_default();
             // The response for shards is the sum of their indexes.
@@ -128,20 +132,23 @@ impl Phases<'_> {
     fn execute(&mut self, action: Action, id: CallId) -> Result<(), Violation> {
         let world = &mut *self.world;
         match action {
-            Action::Manage(place, what) => {
-                world.note(Some(place), || {
-                    What::Note(format!("the operator asks {what:?}"))
+            Action::Manage(node_index, request) => {
+                world.note(Some(node_index), || {
+                    What::Note(format!("the operator asks {request:?}"))
                 });
-                world.manage(place, id, what)?;
+                world.manage(node_index, id, request)?;
             }
-            Action::Abandon(place, id) => world.abandon(place, id)?,
-            Action::LoseDisk(place) if world.shares_machines => {
-                self.machine_request = Some(MachineRequest::LoseDisk(place));
+            Action::Abandon(node_index, id) => world.abandon(node_index, id)?,
+            Action::LoseDisk(node_index) if world.shares_machines => {
+                self.machine_request = Some(MachineRequest::LoseDisk(node_index));
             }
-            Action::LoseDisk(place) => self.lose_disk(place)?,
-            Action::Destroy(place) => world.destroy(place),
-            Action::Replace(place, disk) => {
-                let seen = world.identities.iter().flat_map(|it| it.memberships.last());
+            Action::LoseDisk(node_index) => self.lose_disk(node_index)?,
+            Action::Destroy(node_index) => world.destroy(node_index),
+            Action::Replace(node_index, disk) => {
+                let seen = world
+                    .identities
+                    .iter()
+                    .flat_map(|identities| identities.memberships.last());
                 let contacts: Vec<NodeId> = seen.flat_map(|seen| seen.members.nodes()).collect();
                 let all = world.nodes.iter().map(|node| node.id);
                 let contacts = if contacts.len() > 1 {
@@ -150,14 +157,16 @@ impl Phases<'_> {
                     all.collect()
                 };
                 if !world.shares_machines {
-                    world.nodes[place].is_held = false;
+                    world.nodes[node_index].is_held = false;
                 }
-                world.replace_disk(place, disk, &contacts)?;
+                world.replace_disk(node_index, disk, &contacts)?;
             }
-            Action::Hold(place) => world.hold(place),
-            Action::Release(place) if world.nodes[place].is_held => world.release(place)?,
+            Action::Hold(node_index) => world.hold(node_index),
+            Action::Release(node_index) if world.nodes[node_index].is_held => {
+                world.release(node_index)?
+            }
             Action::Release(_) => {}
-            Action::BackUp(place) => world.back_up(place)?,
+            Action::BackUp(node_index) => world.back_up(node_index)?,
             Action::Restore => self.restore()?,
         }
         Ok(())
@@ -171,7 +180,7 @@ impl Phases<'_> {
         };
         let mut nodes: Vec<NodeId> = self.world.members.iter().collect();
         while nodes.len() > self.world.initial_members.count() {
-            nodes.remove(operator.chance.below(nodes.len() as u64) as usize);
+            nodes.remove(operator.rng.below(nodes.len() as u64) as usize);
         }
         let initial_members = Members::new(nodes).expect("as many as the initial members");
         operator.restored();
@@ -179,27 +188,31 @@ impl Phases<'_> {
         self.world.restore(backup, initial_members)
     }
 
-    pub(in crate::sim) fn can_spare(&self, place: usize) -> bool {
-        let can_spare = |it: &Operator| view(&*self.world, &mut |view| it.can_spare(view, place));
+    pub(in crate::sim) fn can_spare(&self, node_index: usize) -> bool {
+        let can_spare = |operator: &Operator| {
+            view(&*self.world, &mut |view| {
+                operator.can_spare(view, node_index)
+            })
+        };
         self.operator.as_ref().is_some_and(can_spare)
     }
 
-    pub(in crate::sim) fn lose_disk(&mut self, place: usize) -> Result<(), Violation> {
+    pub(in crate::sim) fn lose_disk(&mut self, node_index: usize) -> Result<(), Violation> {
         let unused = self.world.unused_disk();
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
         let action = view(&*self.world, &mut |view| {
-            operator.lose_disk(view, place, unused)
+            operator.lose_disk(view, node_index, unused)
         });
         *self.faults.fired.entry(FaultKind::Wipe).or_default() += 1;
         self.execute(action, CallId::default())
     }
 
-    /// Whether the nodes at `places` are a quorum of every membership that may decide.
-    pub(in crate::sim) fn has_quorums(&self, places: &[usize]) -> bool {
-        let works = |place| places.contains(&place);
-        view(&*self.world, &mut |view| view.has_quorums(&works))
+    /// Whether the nodes at `node_indexes` are a quorum of every membership that may decide.
+    pub(in crate::sim) fn has_quorums(&self, node_indexes: &[usize]) -> bool {
+        let is_available = |node_index| node_indexes.contains(&node_index);
+        view(&*self.world, &mut |view| view.has_quorums(&is_available))
     }
 
     /// Heals `core` and keeps all other nodes down: a member that a leader outside the core could
@@ -209,10 +222,10 @@ impl Phases<'_> {
             operator.stop();
         }
         self.world.refuses_calls = false;
-        for place in 0..self.world.nodes.len() {
-            match core.contains(&place) {
-                true => self.world.nodes[place].is_held = false,
-                false => self.world.hold(place),
+        for node_index in 0..self.world.nodes.len() {
+            match core.contains(&node_index) {
+                true => self.world.nodes[node_index].is_held = false,
+                false => self.world.hold(node_index),
             }
         }
         self.healed = core.clone();
@@ -222,12 +235,12 @@ impl Phases<'_> {
         let has_shards = self
             .operator
             .as_ref()
-            .is_some_and(|it| it.kind == NodeKind::Shards);
+            .is_some_and(|operator| operator.kind == NodeKind::Shards);
         let mut serving = self.core.clone();
         view(&*self.world, &mut |view| {
-            serving.retain(|place| match has_shards {
-                true => view.is_member_everywhere(*place),
-                false => view.may_be_member(*place),
+            serving.retain(|node_index| match has_shards {
+                true => view.is_member_everywhere(*node_index),
+                false => view.may_be_member(*node_index),
             });
         });
         if !serving.is_empty() {
@@ -262,7 +275,10 @@ impl Phases<'_> {
         self.phase = Phase::CatchingUp;
         self.targets = view(&*self.world, &mut |view| {
             let newest = view.newest();
-            newest.iter().map(|it| (it.log, it.committed)).collect()
+            newest
+                .iter()
+                .map(|roster| (roster.log, roster.committed))
+                .collect()
         });
     }
 
@@ -272,12 +288,16 @@ impl Phases<'_> {
             for newest in view.newest() {
                 let target = self.targets.iter().find(|(log, _)| *log == newest.log);
                 let target = target.map_or(Index::ZERO, |(_, index)| *index);
-                for (place, node) in view.nodes.iter().enumerate() {
-                    let own = node.rosters.iter().find(|own| own.log == newest.log);
-                    if let Some(own) = own.filter(|own| own.committed < target)
-                        && view.is_member(place, newest)
+                for (node_index, node) in view.nodes.iter().enumerate() {
+                    let own_roster = node
+                        .rosters
+                        .iter()
+                        .find(|own_roster| own_roster.log == newest.log);
+                    if let Some(own_roster) =
+                        own_roster.filter(|own_roster| own_roster.committed < target)
+                        && view.is_member(node_index, newest)
                     {
-                        let (node, log, reached) = (node.id, own.log, own.committed);
+                        let (node, log, reached) = (node.id, own_roster.log, own_roster.committed);
                         return Some(format!(
                             "node {node} is a running member of log {log}, and stays at {reached} \
                              although {target} is committed"
@@ -290,17 +310,19 @@ impl Phases<'_> {
     }
 
     /// Checks that every running member has caught up, and completes the operator's counts.
-    pub(super) fn judge_members(&mut self) -> Result<Option<(&'static str, u64)>, Violation> {
+    pub(super) fn check_members(&mut self) -> Result<Option<(&'static str, u64)>, Violation> {
         const PROPERTY: &str = "members catch up";
         let Some(operator) = &mut self.operator else {
             return Ok(None);
         };
         operator.done.quorum_lost = u64::from(!self.owes_progress);
         operator.done.all_replaced = u64::from(view(&*self.world, &mut |view| {
-            let initial = (0..view.nodes.len()).filter(|it| view.nodes[*it].disk.is_initial());
+            let initial = (0..view.nodes.len())
+                .filter(|node_index| view.nodes[*node_index].disk.is_initial());
             let newest = view.newest();
-            let mut listed = initial.filter(|it| newest.iter().any(|r| view.is_member(*it, r)));
-            listed.next().is_none()
+            let mut still_members =
+                initial.filter(|node_index| newest.iter().any(|r| view.is_member(*node_index, r)));
+            still_members.next().is_none()
         }));
         match self.lagging().filter(|_| self.owes_progress) {
             Some(detail) => Err(Violation {

@@ -1,6 +1,6 @@
 //! Scenario steps and expectations for atomic commit.
 
-use super::{play::Words, step::one};
+use super::{play::Words, step::parse_node};
 use crate::{
     Algorithm, NodeId, Token,
     contract::atomic_commit::{
@@ -41,11 +41,11 @@ pub struct CommitWords {
     tokens: u64,
     /// The node at which each pending request waits.
     waiting: SortedMap<Token, NodeId>,
-    begun: SortedMap<Token, String>,
+    name_by_token: SortedMap<Token, String>,
     names: SortedMap<String, Transaction>,
     outcomes: SortedMap<(Transaction, NodeId), Outcome>,
     /// Commits from before a node's last start. A checkpoint may contain them.
-    earlier: SortedSet<(Transaction, NodeId)>,
+    earlier_commits: SortedSet<(Transaction, NodeId)>,
     last: SortedMap<NodeId, &'static str>,
     /// Transactions that are prepared or in doubt at a resource.
     locked: SortedSet<(Transaction, NodeId)>,
@@ -75,11 +75,11 @@ fn vote(word: &[u8]) -> Option<Vote> {
     }
 }
 
-fn ensure(so: bool, otherwise: &str) -> Result<(), String> {
-    if so {
+fn ensure(condition: bool, error: &str) -> Result<(), String> {
+    if condition {
         Ok(())
     } else {
-        Err(otherwise.to_string())
+        Err(error.to_string())
     }
 }
 
@@ -91,8 +91,8 @@ impl CommitWords {
     }
 
     fn transaction(&self, name: &str) -> Result<Transaction, String> {
-        let known = self.names.get(name).copied();
-        known.ok_or_else(|| format!("`{name}` has not begun"))
+        let transaction = self.names.get(name).copied();
+        transaction.ok_or_else(|| format!("`{name}` has not begun"))
     }
 
     fn begin(
@@ -101,24 +101,27 @@ impl CommitWords {
         name: &str,
         parts: &[&str],
     ) -> Result<(NodeId, Request), String> {
-        let node = one(node)?;
+        let node = parse_node(node)?;
         let mut work = Vec::new();
         for part in parts {
-            let (at, will) = part.split_once(':').unwrap_or((part, "yes"));
-            if will != "later" && vote(will.as_bytes()).is_none() {
+            let (at_node, vote_word) = part.split_once(':').unwrap_or((part, "yes"));
+            if vote_word != "later" && vote(vote_word.as_bytes()).is_none() {
                 return Err(format!(
-                    "`{will}` is not a vote; write yes, no, readonly or later"
+                    "`{vote_word}` is not a vote; write yes, no, readonly or later"
                 ));
             }
-            work.push((one(at)?, Bytes::copy_from_slice(will.as_bytes())));
+            work.push((
+                parse_node(at_node)?,
+                Bytes::copy_from_slice(vote_word.as_bytes()),
+            ));
         }
         let token = self.token(node);
-        self.begun.insert(token, name.to_string());
+        self.name_by_token.insert(token, name.to_string());
         Ok((node, Request::Begin { token, work }))
     }
 
     fn vote(&mut self, node: &str, name: &str, word: &str) -> Result<(NodeId, Request), String> {
-        let (transaction, node) = self.place(node, name)?;
+        let (transaction, node) = self.parse_key(node, name)?;
         let vote = vote(word.as_bytes()).ok_or_else(|| format!("`{word}` is not a vote"))?;
         if !matches!(vote, Vote::Yes { .. }) {
             self.locked.remove(&(transaction, node));
@@ -126,52 +129,54 @@ impl CommitWords {
         Ok((node, Request::Vote { transaction, vote }))
     }
 
-    fn asked(&mut self, words: &[&str]) -> Option<Result<(NodeId, Request), String>> {
+    fn parse_request(&mut self, words: &[&str]) -> Option<Result<(NodeId, Request), String>> {
         let names = self.names.clone();
-        let of = |name: &str| {
-            let known = names.get(name).copied();
-            known.ok_or_else(|| format!("`{name}` has not begun"))
+        let transaction_named = |name: &str| {
+            let transaction = names.get(name).copied();
+            transaction.ok_or_else(|| format!("`{name}` has not begun"))
         };
-        let at = |node: &str, request: Result<Request, String>| Ok((one(node)?, request?));
+        let request_at =
+            |node: &str, request: Result<Request, String>| Ok((parse_node(node)?, request?));
         Some(match words {
             ["begin", node, name, parts @ ..] => self.begin(node, name, parts),
             ["vote", node, name, word] => self.vote(node, name, word),
-            ["abort", node, name] => at(
+            ["abort", node, name] => request_at(
                 node,
-                of(name).map(|transaction| Request::Abort { transaction }),
+                transaction_named(name).map(|transaction| Request::Abort { transaction }),
             ),
-            ["inquire", node, name] => of(name).and_then(|transaction| {
-                let node = one(node)?;
+            ["inquire", node, name] => transaction_named(name).and_then(|transaction| {
+                let node = parse_node(node)?;
                 let token = self.token(node);
                 Ok((node, Request::Inquire { token, transaction }))
             }),
             ["decide", node, name, word] => {
-                let request = of(name).and_then(|transaction| {
+                let request = transaction_named(name).and_then(|transaction| {
                     let outcome = outcome(word)?;
                     Ok(Request::DecideByHand {
                         transaction,
                         outcome,
                     })
                 });
-                at(node, request)
+                request_at(node, request)
             }
-            ["seen", node, name] => at(
+            ["seen", node, name] => request_at(
                 node,
-                of(name).map(|transaction| Request::AcknowledgeDamage { transaction }),
+                transaction_named(name)
+                    .map(|transaction| Request::AcknowledgeDamage { transaction }),
             ),
-            ["list", node] => one(node).map(|node| {
+            ["list", node] => parse_node(node).map(|node| {
                 let token = self.token(node);
                 (node, Request::ListInDoubt { token })
             }),
             ["checkpoint", node] => {
                 let state = Bytes::from_static(b"state");
-                at(node, Ok(Request::Checkpoint { state }))
+                request_at(node, Ok(Request::Checkpoint { state }))
             }
             _ => return None,
         })
     }
 
-    fn ended(&mut self, node: NodeId, transaction: Transaction, outcome: Outcome) {
+    fn on_outcome(&mut self, node: NodeId, transaction: Transaction, outcome: Outcome) {
         self.locked.remove(&(transaction, node));
         self.blocked.remove(&(transaction, node));
         self.outcomes.insert((transaction, node), outcome);
@@ -180,41 +185,44 @@ impl CommitWords {
             .push((node, Request::Done { transaction, kept }));
     }
 
-    fn answered(&mut self, node: NodeId, token: Token, word: &'static str) {
+    fn on_response(&mut self, node: NodeId, token: Token, word: &'static str) {
         self.waiting.remove(&token);
         self.last.insert(node, word);
     }
 
-    fn told_outcome(&self, name: &str, word: &str, at: Option<NodeId>) -> Result<(), String> {
+    fn expect_outcome(
+        &self,
+        name: &str,
+        word: &str,
+        at_node: Option<NodeId>,
+    ) -> Result<(), String> {
         let (transaction, outcome) = (self.transaction(name)?, outcome(word)?);
-        let told = self
-            .outcomes
-            .iter()
-            .filter(|((t, node), _)| *t == transaction && at.is_none_or(|at| at == *node));
-        let mut heard = false;
-        for ((_, node), found) in told {
-            if *found != outcome {
-                return Err(format!("{} was told {found:?}", trace::name(*node)));
+        let outcomes = self.outcomes.iter().filter(|((t, node), _)| {
+            *t == transaction && at_node.is_none_or(|at_node| at_node == *node)
+        });
+        let mut has_outcome = false;
+        for ((_, node), actual) in outcomes {
+            if *actual != outcome {
+                return Err(format!("{} was told {actual:?}", trace::name(*node)));
             }
-            heard = true;
+            has_outcome = true;
         }
-        ensure(heard, "no node was told anything that still counts")
+        ensure(has_outcome, "no node was told anything that still counts")
     }
 
-    fn no_outcome(&self, name: &str, at: Option<NodeId>) -> Result<(), String> {
+    fn no_outcome(&self, name: &str, at_node: Option<NodeId>) -> Result<(), String> {
         let transaction = self.transaction(name)?;
-        let mut told = self
-            .outcomes
-            .iter()
-            .filter(|((t, node), _)| *t == transaction && at.is_none_or(|at| at == *node));
-        match told.next() {
+        let mut outcomes = self.outcomes.iter().filter(|((t, node), _)| {
+            *t == transaction && at_node.is_none_or(|at_node| at_node == *node)
+        });
+        match outcomes.next() {
             None => Ok(()),
-            Some(((_, node), found)) => Err(format!("{} was told {found:?}", trace::name(*node))),
+            Some(((_, node), actual)) => Err(format!("{} was told {actual:?}", trace::name(*node))),
         }
     }
 
-    fn place(&self, node: &str, name: &str) -> Result<(Transaction, NodeId), String> {
-        Ok((self.transaction(name)?, one(node)?))
+    fn parse_key(&self, node: &str, name: &str) -> Result<(Transaction, NodeId), String> {
+        Ok((self.transaction(name)?, parse_node(node)?))
     }
 }
 
@@ -243,13 +251,13 @@ where
     ];
 
     fn request(&mut self, words: &[&str]) -> Option<Result<(NodeId, A::Request), String>> {
-        self.asked(words)
+        self.parse_request(words)
     }
 
     fn told(&mut self, node: NodeId, event: &Event) {
         match event {
             Event::Started { token, transaction } => {
-                if let Some(name) = self.begun.get(token) {
+                if let Some(name) = self.name_by_token.get(token) {
                     self.names.insert(name.clone(), *transaction);
                 }
             }
@@ -269,23 +277,25 @@ where
                 self.locked.insert((*transaction, node));
                 self.outcomes.remove(&(*transaction, node));
             }
-            Event::Commit { transaction, .. } => self.ended(node, *transaction, Outcome::Commit),
-            Event::Abort { transaction } => self.ended(node, *transaction, Outcome::Abort),
+            Event::Commit { transaction, .. } => {
+                self.on_outcome(node, *transaction, Outcome::Commit)
+            }
+            Event::Abort { transaction } => self.on_outcome(node, *transaction, Outcome::Abort),
             Event::Ended { token, outcome, .. } => {
                 let word = match outcome {
                     Outcome::Commit => "committed",
                     Outcome::Abort => "aborted",
                 };
-                self.answered(node, *token, word);
+                self.on_response(node, *token, word);
             }
-            Event::Forgotten { token, .. } => self.answered(node, *token, "forgotten"),
+            Event::Forgotten { token, .. } => self.on_response(node, *token, "forgotten"),
             // Not a response to one request: none of the node's pending requests will get one.
             Event::Rejected {
                 token: COORDINATOR_MOVED,
                 ..
             } => self.waiting.retain(|_, waiting| *waiting != node),
-            Event::Rejected { token, .. } => self.answered(node, *token, "rejected"),
-            Event::InDoubt { token, .. } => self.answered(node, *token, "listed"),
+            Event::Rejected { token, .. } => self.on_response(node, *token, "rejected"),
+            Event::InDoubt { token, .. } => self.on_response(node, *token, "listed"),
             Event::Blocked { transaction, .. } => {
                 self.blocked.insert((*transaction, node));
             }
@@ -293,8 +303,12 @@ where
                 self.damage.insert((*transaction, node));
             }
             Event::Restore { .. } => {
-                for place in self.earlier.iter().filter(|(_, at)| *at == node) {
-                    self.outcomes.insert(*place, Outcome::Commit);
+                for key in self
+                    .earlier_commits
+                    .iter()
+                    .filter(|(_, at_node)| *at_node == node)
+                {
+                    self.outcomes.insert(*key, Outcome::Commit);
                 }
             }
         }
@@ -306,50 +320,57 @@ where
 
     fn crashed(&mut self, node: NodeId) {
         self.waiting.retain(|_, waiting| *waiting != node);
-        self.locked.retain(|(_, at)| *at != node);
-        self.blocked.retain(|(_, at)| *at != node);
+        self.locked.retain(|(_, at_node)| *at_node != node);
+        self.blocked.retain(|(_, at_node)| *at_node != node);
     }
 
     fn restarted(&mut self, node: NodeId) {
-        let earlier = &mut self.earlier;
-        earlier.retain(|(_, at)| *at != node);
-        self.outcomes.retain(|place, outcome| {
-            let is_rebuilt = place.1 == node && *outcome == Outcome::Commit;
+        let earlier = &mut self.earlier_commits;
+        earlier.retain(|(_, at_node)| *at_node != node);
+        self.outcomes.retain(|key, outcome| {
+            let is_rebuilt = key.1 == node && *outcome == Outcome::Commit;
             if is_rebuilt {
-                earlier.insert(*place);
+                earlier.insert(*key);
             }
             !is_rebuilt
         });
     }
 
     fn wiped(&mut self, node: NodeId) {
-        self.outcomes.retain(|(_, at), _| *at != node);
-        self.earlier.retain(|(_, at)| *at != node);
+        self.outcomes.retain(|(_, at_node), _| *at_node != node);
+        self.earlier_commits.retain(|(_, at_node)| *at_node != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {
-        let holds = |set: &SortedSet<_>, node: &str, name: &str, is: bool, otherwise: &str| {
-            let place = self.place(node, name)?;
-            ensure(set.contains(&place) == is, otherwise)
-        };
+        let expect_in =
+            |set: &SortedSet<_>, node: &str, name: &str, is_expected: bool, error: &str| {
+                let key = self.parse_key(node, name)?;
+                ensure(set.contains(&key) == is_expected, error)
+            };
         Some(match words {
-            ["outcome", name, word] => self.told_outcome(name, word, None),
+            ["outcome", name, word] => self.expect_outcome(name, word, None),
             ["outcome", name, word, "at", node] => {
-                one(node).and_then(|node| self.told_outcome(name, word, Some(node)))
+                parse_node(node).and_then(|node| self.expect_outcome(name, word, Some(node)))
             }
             ["no", "outcome", name] => self.no_outcome(name, None),
             ["no", "outcome", name, "at", node] => {
-                one(node).and_then(|node| self.no_outcome(name, Some(node)))
+                parse_node(node).and_then(|node| self.no_outcome(name, Some(node)))
             }
-            ["answer", node, word] => one(node).and_then(|node| match self.last.get(&node) {
-                Some(last) if last == word => Ok(()),
-                Some(last) => Err(format!("the last response was: {last}")),
-                None => Err("it was told nothing".to_string()),
-            }),
-            ["locked", node, name] => holds(&self.locked, node, name, true, "it holds none"),
-            ["free", node, name] => holds(&self.locked, node, name, false, "it holds locks"),
-            ["blocked", node, name] => holds(&self.blocked, node, name, true, "it has not said so"),
-            ["damage", node, name] => holds(&self.damage, node, name, true, "none was reported"),
+            ["answer", node, word] => {
+                parse_node(node).and_then(|node| match self.last.get(&node) {
+                    Some(last) if last == word => Ok(()),
+                    Some(last) => Err(format!("the last response was: {last}")),
+                    None => Err("it was told nothing".to_string()),
+                })
+            }
+            ["locked", node, name] => expect_in(&self.locked, node, name, true, "it holds none"),
+            ["free", node, name] => expect_in(&self.locked, node, name, false, "it holds locks"),
+            ["blocked", node, name] => {
+                expect_in(&self.blocked, node, name, true, "it has not said so")
+            }
+            ["damage", node, name] => {
+                expect_in(&self.damage, node, name, true, "none was reported")
+            }
             _ => return None,
         })
     }

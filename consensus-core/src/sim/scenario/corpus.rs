@@ -61,11 +61,11 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
         golden(&self.file(name), update, play).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Checks that the scenario `name` detects the planted bug `what` by failing.
+    /// Checks that the scenario `name` detects the planted `bug` by failing.
     ///
     /// # Panics
     /// If the scenario passes despite the bug, or cannot be read.
-    pub fn catches(&self, name: &str, what: &dyn fmt::Debug, plant: impl Fn(&mut A::Options)) {
+    pub fn catches(&self, name: &str, bug: &dyn fmt::Debug, plant: impl Fn(&mut A::Options)) {
         const PLANTED: &str = "planted";
         let file = self.file(name);
         let text =
@@ -84,9 +84,9 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
         };
         let play = || -> Result<Transcript, ScenarioError> { play_with::<A, W>(&text, &configure) };
         match catch_unwind(AssertUnwindSafe(play)) {
-            Ok(Ok(_)) => panic!("{name} does not notice {what:?}"),
-            Ok(Err(error)) => println!("{what:?}: {error}"),
-            Err(_) => println!("{what:?}: {name} ends at an assertion"),
+            Ok(Ok(_)) => panic!("{name} does not notice {bug:?}"),
+            Ok(Err(error)) => println!("{bug:?}: {error}"),
+            Err(_) => println!("{bug:?}: {name} ends at an assertion"),
         }
     }
 }

@@ -56,28 +56,28 @@ pub fn golden(
         error,
     };
     let text = fs::read_to_string(file).map_err(failed)?;
-    let (script, was) = text.split_once("\n----\n").unwrap_or((text.trim_end(), ""));
+    let (script, expected) = text.split_once("\n----\n").unwrap_or((text.trim_end(), ""));
     let transcript = play(script).map_err(|error| GoldenError::Scenario {
         file: name(),
         error,
     })?;
-    let is = format!("{transcript}");
-    if was == is {
+    let actual = format!("{transcript}");
+    if expected == actual {
         return Ok(transcript);
     }
     if update {
-        fs::write(file, format!("{script}\n----\n{is}")).map_err(failed)?;
+        fs::write(file, format!("{script}\n----\n{actual}")).map_err(failed)?;
         return Ok(transcript);
     }
-    let lines = was.lines().count().max(is.lines().count());
-    let at = (0..lines)
-        .find(|i| was.lines().nth(*i) != is.lines().nth(*i))
+    let lines = expected.lines().count().max(actual.lines().count());
+    let first_difference = (0..lines)
+        .find(|i| expected.lines().nth(*i) != actual.lines().nth(*i))
         .unwrap_or(0);
-    let line = |text: &str| String::from(text.lines().nth(at).unwrap_or("(nothing)"));
+    let line = |text: &str| String::from(text.lines().nth(first_difference).unwrap_or("(nothing)"));
     Err(GoldenError::Changed {
         file: name(),
-        line: at + 1,
-        was: line(was),
-        is: line(&is),
+        line: first_difference + 1,
+        was: line(expected),
+        is: line(&actual),
     })
 }

@@ -81,15 +81,17 @@ fn unwrap(text: &str) -> String {
 fn rewrite(text: &str, start: &str, f: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(at) = rest.find(start) {
-        let inside = &rest[at + start.len()..];
-        let Some(end) = inside.find(" }") else { break };
-        out.push_str(&rest[..at]);
-        match f(&inside[..end]) {
+    while let Some(offset) = rest.find(start) {
+        let contents = &rest[offset + start.len()..];
+        let Some(end) = contents.find(" }") else {
+            break;
+        };
+        out.push_str(&rest[..offset]);
+        match f(&contents[..end]) {
             Some(short) => out.push_str(&short),
-            None => out.push_str(&rest[at..at + start.len() + end + 2]),
+            None => out.push_str(&rest[offset..offset + start.len() + end + 2]),
         }
-        rest = &inside[end + 2..];
+        rest = &contents[end + 2..];
     }
     out.push_str(rest);
     out

@@ -73,9 +73,9 @@ impl fmt::Display for Transcript {
         for event in &self.happenings {
             match (&event.what, event.node) {
                 (What::Note(text), _) => writeln!(f, "> {text}")?,
-                (what, NodeId(0)) => writeln!(f, "     {}", plain(&what.to_string()))?,
-                (what, node) => {
-                    writeln!(f, "  {}  {}", trace::name(node), plain(&what.to_string()))?;
+                (event, NodeId(0)) => writeln!(f, "     {}", plain(&event.to_string()))?,
+                (event, node) => {
+                    writeln!(f, "  {}  {}", trace::name(node), plain(&event.to_string()))?;
                 }
             }
         }
@@ -136,31 +136,31 @@ pub fn unreadable<A: Algorithm, W: Words<A>>(
     text: &str,
     configure: &Configure<'_, A::Options>,
 ) -> Vec<ScenarioError> {
-    let mut found = Vec::new();
-    for (at, line) in script(text).lines().enumerate() {
+    let mut errors = Vec::new();
+    for (line_index, line) in script(text).lines().enumerate() {
         let line = bare(line, A::NAME);
         if let Err(reason) = stage::read::<A, W>(line, configure) {
-            found.push(ScenarioError {
-                line: at + 1,
+            errors.push(ScenarioError {
+                line: line_index + 1,
                 text: line.to_string(),
                 reason,
                 transcript: String::new(),
             });
         }
     }
-    found
+    errors
 }
 
 /// Strips a line's comment and `on` prefix. Returns an empty string if the line is for an algorithm
 /// other than `name`.
 pub(super) fn bare<'a>(line: &'a str, name: &str) -> &'a str {
     let line = line.split('#').next().unwrap_or_default().trim();
-    let of = line
+    let prefixed = line
         .split_once(char::is_whitespace)
         .filter(|(word, _)| *word == "on")
         .and_then(|(_, rest)| rest.trim_start().split_once(char::is_whitespace));
-    match of {
-        Some((of, step)) if of == name => step.trim_start(),
+    match prefixed {
+        Some((algorithm, step)) if algorithm == name => step.trim_start(),
         Some(_) => "",
         None => line,
     }

@@ -1,6 +1,6 @@
 //! Scenario steps and expectations for registers.
 
-use super::{play::Words, step::one};
+use super::{play::Words, step::parse_node};
 use crate::{
     Algorithm, NodeId, Token,
     contract::register::{Event, Instance, Request, Version},
@@ -52,30 +52,35 @@ impl RegisterWords {
         Token(self.tokens)
     }
 
-    fn chosen(&self, place: &str, value: &str, at: Option<NodeId>) -> Result<(), String> {
-        let instance = instance(place)?;
-        let mut told = false;
-        for ((chosen, node), found) in &self.chosen {
-            if *chosen == instance && at.is_none_or(|at| at == *node) {
-                told = true;
-                if found != value.as_bytes() {
+    fn chosen(
+        &self,
+        instance_text: &str,
+        value: &str,
+        at_node: Option<NodeId>,
+    ) -> Result<(), String> {
+        let instance = instance(instance_text)?;
+        let mut was_reported = false;
+        for ((chosen, node), actual) in &self.chosen {
+            if *chosen == instance && at_node.is_none_or(|at_node| at_node == *node) {
+                was_reported = true;
+                if actual != value.as_bytes() {
                     let node = super::super::trace::name(*node);
-                    return Err(format!("{node} was told {}", found.escape_ascii()));
+                    return Err(format!("{node} was told {}", actual.escape_ascii()));
                 }
             }
         }
-        if told {
+        if was_reported {
             Ok(())
         } else {
             Err("no node was told anything that still counts".to_string())
         }
     }
 
-    fn nothing(&self, at: Option<NodeId>) -> Result<(), String> {
+    fn expect_nothing_chosen(&self, at_node: Option<NodeId>) -> Result<(), String> {
         match self
             .chosen
             .iter()
-            .find(|((_, node), _)| at.is_none_or(|at| at == *node))
+            .find(|((_, node), _)| at_node.is_none_or(|at_node| at_node == *node))
         {
             None => Ok(()),
             Some(((instance, node), value)) => {
@@ -88,13 +93,17 @@ impl RegisterWords {
         }
     }
 
-    fn newest(&self, place: &str, value: &str, at: NodeId) -> Result<(), String> {
-        let instance = instance(place)?;
-        match self.newest.get(&(instance.key, at)) {
-            Some((version, found)) if *version == instance.version && found == value.as_bytes() => {
+    fn newest(&self, instance_text: &str, value: &str, at_node: NodeId) -> Result<(), String> {
+        let instance = instance(instance_text)?;
+        match self.newest.get(&(instance.key, at_node)) {
+            Some((version, actual))
+                if *version == instance.version && actual == value.as_bytes() =>
+            {
                 Ok(())
             }
-            Some((version, found)) => Err(format!("it read {} @ {version}", found.escape_ascii())),
+            Some((version, actual)) => {
+                Err(format!("it read {} @ {version}", actual.escape_ascii()))
+            }
             None => Err("it was told nothing".to_string()),
         }
     }
@@ -122,8 +131,8 @@ where
     fn request(&mut self, words: &[&str]) -> Option<Result<(NodeId, A::Request), String>> {
         let (verb, rest) = words.split_first()?;
         let request = match (*verb, rest) {
-            ("propose", [node, place, value]) => one(node).and_then(|node| {
-                let instance = instance(place)?;
+            ("propose", [node, instance_text, value]) => parse_node(node).and_then(|node| {
+                let instance = instance(instance_text)?;
                 let value = Bytes::copy_from_slice(value.as_bytes());
                 Ok((
                     node,
@@ -134,7 +143,7 @@ where
                     },
                 ))
             }),
-            ("read", [node, key]) => one(node).map(|node| {
+            ("read", [node, key]) => parse_node(node).map(|node| {
                 let key = Bytes::copy_from_slice(key.as_bytes());
                 self.newest.remove(&(key.clone(), node));
                 (
@@ -145,11 +154,11 @@ where
                     },
                 )
             }),
-            ("forget", [node, place]) => one(node).and_then(|node| {
+            ("forget", [node, instance_text]) => parse_node(node).and_then(|node| {
                 Ok((
                     node,
                     Request::Forget {
-                        instance: instance(place)?,
+                        instance: instance(instance_text)?,
                     },
                 ))
             }),
@@ -193,31 +202,32 @@ where
     }
 
     fn wiped(&mut self, node: NodeId) {
-        self.chosen.retain(|(_, told), _| *told != node);
-        self.newest.retain(|(_, told), _| *told != node);
+        self.chosen.retain(|(_, reporter), _| *reporter != node);
+        self.newest.retain(|(_, reporter), _| *reporter != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {
         Some(match words {
-            ["chosen", place, value] => self.chosen(place, value, None),
-            ["chosen", place, value, "at", node] => {
-                one(node).and_then(|node| self.chosen(place, value, Some(node)))
+            ["chosen", instance_text, value] => self.chosen(instance_text, value, None),
+            ["chosen", instance_text, value, "at", node] => {
+                parse_node(node).and_then(|node| self.chosen(instance_text, value, Some(node)))
             }
-            ["nothing", "chosen"] => self.nothing(None),
-            ["nothing", "chosen", "at", node] => one(node).and_then(|at| self.nothing(Some(at))),
-            ["newest", place, "at", node] => {
-                one(node).and_then(|node| self.newest(place, "", node))
+            ["nothing", "chosen"] => self.expect_nothing_chosen(None),
+            ["nothing", "chosen", "at", node] => {
+                parse_node(node).and_then(|at_node| self.expect_nothing_chosen(Some(at_node)))
             }
-            ["newest", place, value, "at", node] => {
-                one(node).and_then(|node| self.newest(place, value, node))
+            ["newest", instance_text, "at", node] => {
+                parse_node(node).and_then(|node| self.newest(instance_text, "", node))
             }
-            [word @ ("superseded" | "undecided" | "rejected"), "at", node] => {
-                one(node).and_then(|node| match self.last.get(&node) {
+            ["newest", instance_text, value, "at", node] => {
+                parse_node(node).and_then(|node| self.newest(instance_text, value, node))
+            }
+            [word @ ("superseded" | "undecided" | "rejected"), "at", node] => parse_node(node)
+                .and_then(|node| match self.last.get(&node) {
                     Some(last) if last == word => Ok(()),
                     Some(last) => Err(format!("the last response was: {last}")),
                     None => Err("it was told nothing".to_string()),
-                })
-            }
+                }),
             _ => return None,
         })
     }

@@ -114,8 +114,8 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     #[must_use]
     pub fn arrivals(&self) -> Vec<(u64, Option<Time>)> {
         let all = self.stage.as_ref().map(Stage::arrivals).unwrap_or_default();
-        let arrives = |(id, at): (u64, Option<u64>)| (id, at.map(Time::from_nanos));
-        all.into_iter().map(arrives).collect()
+        let to_arrival = |(id, nanos): (u64, Option<u64>)| (id, nanos.map(Time::from_nanos));
+        all.into_iter().map(to_arrival).collect()
     }
 
     /// Whether the link from `from` to `to` is open.

@@ -50,20 +50,20 @@ pub(super) struct Link {
     /// `None` matches any node.
     pub(super) from: Option<NodeId>,
     pub(super) to: Option<NodeId>,
-    pub(super) both: bool,
+    pub(super) is_bidirectional: bool,
 }
 
 impl Link {
     pub(super) const ALL: Self = Self {
         from: None,
         to: None,
-        both: false,
+        is_bidirectional: false,
     };
 }
 
 /// The nodes that a step applies to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Who {
+pub(super) enum NodeSelector {
     One(NodeId),
     All,
 }
@@ -77,7 +77,7 @@ pub(super) enum Step {
         options: Vec<(String, String)>,
     },
     Disk {
-        who: Who,
+        who: NodeSelector,
         syncs: Syncs,
     },
     Seed(u64),
@@ -87,8 +87,8 @@ pub(super) enum Step {
     Lose(Link, Rate),
     Cut(Link),
     Mend(Link),
-    Pause(Who),
-    Resume(Who),
+    Pause(NodeSelector),
+    Resume(NodeSelector),
     Message(Verb, Choice),
     /// Acts on the message with this ID.
     OneMessage(Verb, u64),
@@ -98,11 +98,11 @@ pub(super) enum Step {
         to: NodeId,
         bytes: Vec<u8>,
     },
-    Sync(Who),
+    Sync(NodeSelector),
     SyncUpTo(NodeId, u64),
     FailSync(NodeId),
-    Crash(Who, Keep),
-    Restart(Who),
+    Crash(NodeSelector, Keep),
+    Restart(NodeSelector),
     Wipe(NodeId),
     Reclaim(NodeId),
     /// The host of `at` reports that `lost` has missed its liveness probes.
@@ -181,16 +181,16 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
                 .map(|option| option_of(option))
                 .collect::<Result<_, _>>()?,
         },
-        ["disk", who, "by", "hand"] => Step::Disk {
-            who: anyone(who)?,
+        ["disk", target, "by", "hand"] => Step::Disk {
+            who: parse_selector(target)?,
             syncs: Syncs::ByHand,
         },
-        ["disk", who, "at", "once"] => Step::Disk {
-            who: anyone(who)?,
+        ["disk", target, "at", "once"] => Step::Disk {
+            who: parse_selector(target)?,
             syncs: Syncs::AtOnce,
         },
-        ["disk", who, "takes", span] => Step::Disk {
-            who: anyone(who)?,
+        ["disk", target, "takes", span] => Step::Disk {
+            who: parse_selector(target)?,
             syncs: Syncs::Takes(time(span)?.as_nanos() as u64),
         },
         ["seed", seed] => Step::Seed(number(seed, "seed")?),
@@ -202,8 +202,8 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
         ["isolate", node] => Step::Cut(link(&format!("{node}-*"))?),
         ["deaf", node] => Step::Cut(link(&format!("*->{node}"))?),
         ["mute", node] => Step::Cut(link(&format!("{node}->*"))?),
-        ["pause", who] => Step::Pause(anyone(who)?),
-        ["resume", who] => Step::Resume(anyone(who)?),
+        ["pause", target] => Step::Pause(parse_selector(target)?),
+        ["resume", target] => Step::Resume(parse_selector(target)?),
         [verb, "message", id] if self::verb(verb).is_some() => {
             let verb = self::verb(verb).unwrap_or(Verb::Hold);
             Step::OneMessage(verb, number(id, "message")?)
@@ -226,24 +226,26 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
             }
         }
         ["sync", node, "up", "to", record] => Step::SyncUpTo(
-            one(node)?,
+            parse_node(node)?,
             record
                 .parse()
                 .map_err(|_| format!("`{record}` is not a record number"))?,
         ),
-        ["sync", who] => Step::Sync(anyone(who)?),
-        ["fail-sync", node] => Step::FailSync(one(node)?),
-        ["crash", who, keeping @ ..] => Step::Crash(anyone(who)?, keep(keeping)?),
-        ["restart", who] => Step::Restart(anyone(who)?),
-        ["wipe", node] => Step::Wipe(one(node)?),
-        ["reclaim", node] => Step::Reclaim(one(node)?),
-        ["unreachable", lost, "at", at] => Step::Report {
-            lost: one(lost)?,
-            at: one(at)?,
+        ["sync", target] => Step::Sync(parse_selector(target)?),
+        ["fail-sync", node] => Step::FailSync(parse_node(node)?),
+        ["crash", target, keep_words @ ..] => {
+            Step::Crash(parse_selector(target)?, parse_keep(keep_words)?)
+        }
+        ["restart", target] => Step::Restart(parse_selector(target)?),
+        ["wipe", node] => Step::Wipe(parse_node(node)?),
+        ["reclaim", node] => Step::Reclaim(parse_node(node)?),
+        ["unreachable", lost, "at", observer] => Step::Report {
+            lost: parse_node(lost)?,
+            at: parse_node(observer)?,
         },
         ["tick", timer, "at", node] => Step::Tick {
             timer: (*timer).to_string(),
-            node: one(node)?,
+            node: parse_node(node)?,
         },
         ["advance", span] => Step::Advance(time(span)?),
         ["heal"] => Step::Heal,
@@ -253,7 +255,7 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
             _ => return Err("`until` wants what `expect` wants".to_string()),
         },
         ["run", span] => Step::Run(time(span)?),
-        ["elect", node] => Step::Elect(one(node)?),
+        ["elect", node] => Step::Elect(parse_node(node)?),
         ["expect", "sent", link, ..] => Step::Expect(Expect::Sent(choice(link, &words[3..])?)),
         ["expect", "no", "message"] => Step::Expect(Expect::NoMessage {
             kind: None,
@@ -261,24 +263,24 @@ pub(super) fn read(line: &str) -> Result<Step, String> {
         }),
         ["expect", "no", "message", kind, "from", node] => Step::Expect(Expect::NoMessage {
             kind: (*kind != "*").then(|| (*kind).to_string()),
-            from: Some(one(node)?),
+            from: Some(parse_node(node)?),
         }),
         ["expect", "disk", node, "no", _, ..] => Step::Expect(Expect::Disk {
-            node: one(node)?,
+            node: parse_node(node)?,
             holds: false,
             text: rest(4),
         }),
         ["expect", "disk", node, _, ..] => Step::Expect(Expect::Disk {
-            node: one(node)?,
+            node: parse_node(node)?,
             holds: true,
             text: rest(3),
         }),
         ["expect", "status", node, _, ..] => Step::Expect(Expect::Status {
-            node: one(node)?,
+            node: parse_node(node)?,
             text: rest(3),
         }),
-        ["expect", "up", node] => Step::Expect(Expect::Up(one(node)?, true)),
-        ["expect", "down", node] => Step::Expect(Expect::Up(one(node)?, false)),
+        ["expect", "up", node] => Step::Expect(Expect::Up(parse_node(node)?, true)),
+        ["expect", "down", node] => Step::Expect(Expect::Up(parse_node(node)?, false)),
         ["expect", "blocked"] => Step::Expect(Expect::Blocked),
         ["expect", "stuck"] => Step::Expect(Expect::Stuck),
         ["breaks", property, "by", _, ..] => {
@@ -299,9 +301,9 @@ fn rate(text: &str) -> Result<Rate, String> {
     fault::rate(text).map_err(|e| e.to_string())
 }
 
-fn number(text: &str, what: &str) -> Result<u64, String> {
+fn number(text: &str, description: &str) -> Result<u64, String> {
     let number = text.parse();
-    number.map_err(|_| format!("`{text}` is not a {what} number"))
+    number.map_err(|_| format!("`{text}` is not a {description} number"))
 }
 
 fn verb(word: &str) -> Option<Verb> {
@@ -319,20 +321,24 @@ fn verb(word: &str) -> Option<Verb> {
 fn link(text: &str) -> Result<Link, String> {
     let end = |text: &str| match text {
         "*" => Ok(None),
-        node => one(node).map(Some),
+        node => parse_node(node).map(Some),
     };
-    let (ends, both) = match (text.split_once("->"), text.split_once('-')) {
+    let (endpoints, is_bidirectional) = match (text.split_once("->"), text.split_once('-')) {
         _ if text == "all" => return Ok(Link::ALL),
-        (Some(ends), _) => (ends, false),
-        (None, Some(ends)) => (ends, true),
+        (Some(endpoints), _) => (endpoints, false),
+        (None, Some(endpoints)) => (endpoints, true),
         (None, None) => {
             return Err(format!(
                 "`{text}` is not a link; write a->b, a-b, a->* or all"
             ));
         }
     };
-    let (from, to) = (end(ends.0)?, end(ends.1)?);
-    Ok(Link { from, to, both })
+    let (from, to) = (end(endpoints.0)?, end(endpoints.1)?);
+    Ok(Link {
+        from,
+        to,
+        is_bidirectional,
+    })
 }
 
 /// An example of each step and expectation that belongs to no contract, for error messages.
@@ -383,11 +389,11 @@ const EXAMPLES: &[&str] = &[
     "expect stuck",
 ];
 
-/// Formats `write X or Y` from the examples that start with `begins`. `None` if there are none.
-fn written(begins: &str, examples: &[&str]) -> Option<String> {
+/// Formats `write X or Y` from the examples that start with `prefix`. `None` if there are none.
+fn written(prefix: &str, examples: &[&str]) -> Option<String> {
     let all = EXAMPLES.iter().chain(examples);
     let same = all.filter(|example| {
-        let rest = example.strip_prefix(begins);
+        let rest = example.strip_prefix(prefix);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     });
     let same: Vec<String> = same.map(|example| format!("`{example}`")).collect();
@@ -395,7 +401,7 @@ fn written(begins: &str, examples: &[&str]) -> Option<String> {
 }
 
 /// The error for a step with a known verb but invalid arguments.
-pub(super) fn misfit(verb: &str, examples: &[&str]) -> String {
+pub(super) fn usage_error(verb: &str, examples: &[&str]) -> String {
     written(verb, examples).unwrap_or_else(|| format!("`{verb}` wants other words"))
 }
 
@@ -433,15 +439,15 @@ fn option_of(text: &str) -> Result<(String, String), String> {
     Ok((name.to_string(), value.to_string()))
 }
 
-pub(super) fn one(text: &str) -> Result<NodeId, String> {
+pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
     trace::node(text).ok_or_else(|| format!("`{text}` is not a node; nodes are named a, b, c, …"))
 }
 
-fn anyone(text: &str) -> Result<Who, String> {
+fn parse_selector(text: &str) -> Result<NodeSelector, String> {
     if text == "all" {
-        Ok(Who::All)
+        Ok(NodeSelector::All)
     } else {
-        one(text).map(Who::One)
+        parse_node(text).map(NodeSelector::One)
     }
 }
 
@@ -453,7 +459,7 @@ fn choice(link: &str, rest: &[&str]) -> Result<Choice, String> {
         if text == "*" {
             Ok(None)
         } else {
-            one(text).map(Some)
+            parse_node(text).map(Some)
         }
     };
     let (kind, text) = rest
@@ -469,7 +475,7 @@ fn choice(link: &str, rest: &[&str]) -> Result<Choice, String> {
     })
 }
 
-fn keep(words: &[&str]) -> Result<Keep, String> {
+fn parse_keep(words: &[&str]) -> Result<Keep, String> {
     Ok(match words {
         [] | ["keeping", "synced"] => Keep::Synced,
         ["keeping", "all"] => Keep::All,
@@ -486,6 +492,6 @@ fn hex(text: &str) -> Option<Vec<u8>> {
     (text.len().is_multiple_of(2) && text.is_ascii()).then_some(())?;
     (0..text.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok())
+        .map(|offset| u8::from_str_radix(&text[offset..offset + 2], 16).ok())
         .collect()
 }

@@ -58,14 +58,14 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    pub(super) fn new(disk: OwnDisk, places: usize) -> Self {
+    pub(super) fn new(disk: OwnDisk, node_count: usize) -> Self {
         Self {
             disk,
             rosters: Vec::new(),
             claim: Claim::of(disk, &[]),
             source: None,
-            bootstrap: vec![None; places],
-            accepted: vec![None; places],
+            bootstrap: vec![None; node_count],
+            accepted: vec![None; node_count],
         }
     }
 }
@@ -124,7 +124,7 @@ impl Identities {
         self.settled = SortedMap::new();
     }
 
-    pub(super) fn see(&mut self, log: u16, index: Index, members: &Membership) {
+    pub(super) fn record_membership(&mut self, log: u16, index: Index, members: &Membership) {
         if Some(&index) < self.settled.get(&log) {
             return;
         }
@@ -140,20 +140,21 @@ impl Identities {
         }
     }
 
-    /// Whether the node at `place` accepts `peer`, which is at `other`. The claim is remembered
-    /// only if the peer `is_up`.
-    fn admits(&mut self, place: usize, other: usize, peer: NodeId, is_up: bool) -> bool {
-        let [own, theirs] = (self.nodes.get_disjoint_mut([place, other])).expect("two nodes");
-        let claim = &theirs.claim;
-        let history = PeerHistory::new(own.bootstrap[other], own.accepted[other].as_ref());
-        let rosters = own.source.is_some().then_some(&own.rosters[..]);
+    /// Whether the node at `node_index` accepts `peer`, which is at `other`. The claim is
+    /// remembered only if the peer `is_up`.
+    fn admits(&mut self, node_index: usize, other: usize, peer: NodeId, is_up: bool) -> bool {
+        let [local, remote] =
+            (self.nodes.get_disjoint_mut([node_index, other])).expect("two nodes");
+        let claim = &remote.claim;
+        let history = PeerHistory::new(local.bootstrap[other], local.accepted[other].as_ref());
+        let rosters = local.source.is_some().then_some(&local.rosters[..]);
         if admission::admit(rosters, peer, claim, history).is_err() {
             return false;
         }
-        if is_up && own.accepted[other].as_ref() != Some(claim) {
-            own.accepted[other] = Some(claim.clone());
-            if self.bootstrap != BootstrapDisks::Unknown && theirs.disk.is_initial() {
-                own.bootstrap[other].get_or_insert(claim.disk);
+        if is_up && local.accepted[other].as_ref() != Some(claim) {
+            local.accepted[other] = Some(claim.clone());
+            if self.bootstrap != BootstrapDisks::Unknown && remote.disk.is_initial() {
+                local.bootstrap[other].get_or_insert(claim.disk);
             }
         }
         true
@@ -162,9 +163,9 @@ impl Identities {
 
 impl<A: Algorithm> World<A> {
     /// Prepares a protocol that has just been recovered. Returns its disk, if it joined later.
-    pub(super) fn identify(&mut self, place: usize, protocol: &mut A) -> Option<DiskId> {
+    pub(super) fn identify(&mut self, node_index: usize, protocol: &mut A) -> Option<DiskId> {
         let identities = self.env.identities.as_mut()?;
-        let identity = &mut identities.nodes[place];
+        let identity = &mut identities.nodes[node_index];
         identity.source = None;
         identity.accepted.fill(None);
         if identities.planted != Some(DriverBug::OwnDiskNotSet) {
@@ -175,30 +176,30 @@ impl<A: Algorithm> World<A> {
 
     /// Reads a node's rosters after a batch, as a real driver does.
     #[inline]
-    pub(super) fn follow_rosters(&mut self, place: usize) {
-        let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[place])
+    pub(super) fn follow_rosters(&mut self, node_index: usize) {
+        let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[node_index])
         else {
             return;
         };
         let version = process.protocol.rosters_version();
         let group = process.outbox.group.as_deref().filter(|_| !A::HAS_ROSTERS);
-        let source = identities.nodes[place].source.as_ref();
+        let source = identities.nodes[node_index].source.as_ref();
         let is_current = source.is_some_and(|(v, g)| (*v, g.as_ref()) == (version, group));
         if !is_current && (A::HAS_ROSTERS || group.is_some()) {
             self.env
-                .set_rosters(place, process.protocol.rosters(), (version, group));
+                .set_rosters(node_index, process.protocol.rosters(), (version, group));
         }
     }
 
     /// The current rosters of a node, with current committed indexes. Empty while it is down.
-    pub(super) fn rosters(&self, place: usize) -> Vec<Roster> {
-        let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[place])
+    pub(super) fn rosters(&self, node_index: usize) -> Vec<Roster> {
+        let (Some(identities), Some(process)) = (&self.env.identities, &self.processes[node_index])
         else {
             return Vec::new();
         };
         match A::HAS_ROSTERS {
             true => process.protocol.rosters(),
-            false => identities.nodes[place].rosters.clone(),
+            false => identities.nodes[node_index].rosters.clone(),
         }
     }
 }
@@ -207,14 +208,14 @@ impl Environment {
     /// Adopts a protocol's `rosters`, or the `group` of a service whose protocol has none.
     fn set_rosters(
         &mut self,
-        place: usize,
+        node_index: usize,
         mut rosters: Vec<Roster>,
         (version, group): (u64, Option<&Group>),
     ) {
-        let (Some(identities), node) = (&mut self.identities, &self.nodes[place]) else {
+        let (Some(identities), node) = (&mut self.identities, &self.nodes[node_index]) else {
             return;
         };
-        let identity = &mut identities.nodes[place];
+        let identity = &mut identities.nodes[node_index];
         let disk = identity.disk;
         rosters.extend(group.map(|group| Roster::of_group(group, node.id, disk)));
         if identities.planted == Some(DriverBug::OwnDiskNotSet) {
@@ -231,28 +232,29 @@ impl Environment {
         // A node that joined later only guesses the initial membership.
         let is_known = |roster: &&Roster| disk.is_initial() || roster.index > Index::ZERO;
         for roster in rosters.iter().filter(is_known) {
-            identities.see(roster.log, roster.index, &roster.members);
+            identities.record_membership(roster.log, roster.index, &roster.members);
         }
-        let is_old = |it: &Roster| it.standing == Standing::Joining && it.index > Index::ZERO;
+        let is_old =
+            |roster: &Roster| roster.standing == Standing::Joining && roster.index > Index::ZERO;
         if rosters.iter().any(is_old) && !self.shares_machines {
-            identities.replaying.push(place);
+            identities.replaying.push(node_index);
         }
-        identities.nodes[place].rosters = rosters;
+        identities.nodes[node_index].rosters = rosters;
     }
 
     /// Whether two nodes accept each other's disks, without which they have no connection.
     #[inline]
-    pub(super) fn are_connected(&mut self, place: usize, other: usize) -> bool {
+    pub(super) fn are_connected(&mut self, node_index: usize, other: usize) -> bool {
         let Some(identities) = &mut self.identities else {
             return true;
         };
         let nodes = &self.nodes;
         // A node that is down decides nothing. Its earlier messages may still arrive.
-        let mut admits = |place: usize, other: usize| {
+        let mut admits = |node_index: usize, other: usize| {
             let is_up = nodes[other].is_up;
-            !nodes[place].is_up || identities.admits(place, other, nodes[other].id, is_up)
+            !nodes[node_index].is_up || identities.admits(node_index, other, nodes[other].id, is_up)
         };
-        place == other || admits(place, other) && admits(other, place)
+        node_index == other || admits(node_index, other) && admits(other, node_index)
     }
 
     /// An ID that no disk has had.

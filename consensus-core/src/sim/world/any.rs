@@ -16,50 +16,50 @@ pub(crate) trait Processes {
     fn env(&mut self) -> &mut Environment;
 
     /// The node has work. It runs now, or a little later if it gathers inputs or is slow.
-    fn ready(&mut self, place: usize) -> Result<(), Violation>;
+    fn ready(&mut self, node_index: usize) -> Result<(), Violation>;
 
     /// Passes a report to a service. Its requests are handled in the node's next batch.
-    fn report_snapshot(&mut self, place: usize, report: SnapshotReport);
+    fn report_snapshot(&mut self, node_index: usize, report: SnapshotReport);
 }
 
 /// A world as faults, clients and operators act on it. Methods that [`World`] has too do the same.
 pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     fn step(&mut self) -> Result<Step, Violation>;
 
-    fn start(&mut self, place: usize) -> Result<bool, Violation>;
+    fn start(&mut self, node_index: usize) -> Result<bool, Violation>;
 
-    fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool;
+    fn crash(&mut self, node_index: usize, keep: Option<Keep>) -> bool;
 
-    fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation>;
+    fn call(&mut self, node_index: usize, call: Call) -> Result<bool, Violation>;
 
-    fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation>;
+    fn abandon(&mut self, node_index: usize, id: CallId) -> Result<(), Violation>;
 
     /// Delivers an operator's request to a node. A node that is down never responds.
-    fn manage(&mut self, place: usize, id: CallId, what: Manage) -> Result<(), Violation>;
+    fn manage(&mut self, node_index: usize, id: CallId, request: Manage) -> Result<(), Violation>;
 
     /// Whether the node's service says that this call only reads.
-    fn only_reads(&mut self, place: usize, call: &Call) -> bool;
+    fn only_reads(&mut self, node_index: usize, call: &Call) -> bool;
 
     /// Resumes a paused process; its overdue timers expire now.
-    fn resume(&mut self, place: usize) -> Result<(), Violation>;
+    fn resume(&mut self, node_index: usize) -> Result<(), Violation>;
 
     /// Changes the rate of a node's clock, in millionths.
-    fn skew(&mut self, place: usize, rate: u64);
+    fn skew(&mut self, node_index: usize, rate: u64);
 
     /// The node's records up to `upto` have become durable.
-    fn synced(&mut self, place: usize, upto: Lsn) -> Result<(), Violation>;
+    fn synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation>;
 
-    /// Tells the node at `place`, if it is up, that `node` is unreachable.
-    fn report_unreachable(&mut self, place: usize, node: NodeId) -> Result<(), Violation>;
+    /// Tells the node at `node_index`, if it is up, that `node` is unreachable.
+    fn report_unreachable(&mut self, node_index: usize, node: NodeId) -> Result<(), Violation>;
 
     /// Asks a node for a snapshot of its current state, as a backup does.
-    fn back_up(&mut self, place: usize) -> Result<(), Violation>;
+    fn back_up(&mut self, node_index: usize) -> Result<(), Violation>;
 
-    /// The leader according to the node at `place`.
-    fn leader_at(&self, place: usize) -> Option<NodeId>;
+    /// The leader according to the node at `node_index`.
+    fn leader_at(&self, node_index: usize) -> Option<NodeId>;
 
     /// The current rosters of a node, with current committed indexes. Empty while it is down.
-    fn rosters(&self, place: usize) -> Vec<Roster>;
+    fn rosters(&self, node_index: usize) -> Vec<Roster>;
 
     /// How many of `voters` are a quorum.
     fn quorum(&self, voters: &Members) -> usize;
@@ -68,11 +68,11 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     fn checks(&self) -> (&'static [&'static str], &[u64]);
 
     /// Configures a node for its next start, with the given initial members.
-    fn configure(&mut self, place: usize, initial_members: &Members) -> Result<(), String>;
+    fn configure(&mut self, node_index: usize, initial_members: &Members) -> Result<(), String>;
 
     /// Drops the records of a disk that was erased. The node's messages in flight are lost with
     /// its connections.
-    fn forget_disk(&mut self, place: usize);
+    fn forget_disk(&mut self, node_index: usize);
 
     /// Tells the invariants that a node has an empty disk.
     fn report_disk_replaced(&mut self, node: NodeId);
@@ -87,7 +87,7 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
     fn can_restore(&self, history: &History) -> bool;
 
     /// Writes the records with which a group that is bootstrapped from `history` begins.
-    fn write_restored(&mut self, place: usize, history: &History);
+    fn write_restored(&mut self, node_index: usize, history: &History);
 }
 
 /// A world that owns its hooks.
@@ -107,8 +107,8 @@ impl<A: Algorithm> Hooked<A> {
     }
 
     /// The next time, on a node's clock, at which a timer expires or the service is due.
-    pub(crate) fn next_wake(&self, place: usize) -> Option<Time> {
-        self.hooks.next_wake(&self.typed, place)
+    pub(crate) fn next_wake(&self, node_index: usize) -> Option<Time> {
+        self.hooks.next_wake(&self.typed, node_index)
     }
 }
 
@@ -131,70 +131,70 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
         self.driver().step()
     }
 
-    fn start(&mut self, place: usize) -> Result<bool, Violation> {
-        self.driver().start(place)
+    fn start(&mut self, node_index: usize) -> Result<bool, Violation> {
+        self.driver().start(node_index)
     }
 
-    fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool {
-        self.driver().crash(place, keep)
+    fn crash(&mut self, node_index: usize, keep: Option<Keep>) -> bool {
+        self.driver().crash(node_index, keep)
     }
 
-    fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation> {
-        self.driver().call(place, call)
+    fn call(&mut self, node_index: usize, call: Call) -> Result<bool, Violation> {
+        self.driver().call(node_index, call)
     }
 
-    fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation> {
-        self.driver().abandon(place, id)
+    fn abandon(&mut self, node_index: usize, id: CallId) -> Result<(), Violation> {
+        self.driver().abandon(node_index, id)
     }
 
-    fn manage(&mut self, place: usize, id: CallId, what: Manage) -> Result<(), Violation> {
-        self.driver().manage(place, id, what)
+    fn manage(&mut self, node_index: usize, id: CallId, request: Manage) -> Result<(), Violation> {
+        self.driver().manage(node_index, id, request)
     }
 
-    fn only_reads(&mut self, place: usize, call: &Call) -> bool {
+    fn only_reads(&mut self, node_index: usize, call: &Call) -> bool {
         let mut driver = self.driver();
-        let serving = driver.serving(place);
-        serving.is_some_and(|it| it.service.only_reads(call))
+        let serving = driver.serving(node_index);
+        serving.is_some_and(|context| context.service.only_reads(call))
     }
 
-    fn resume(&mut self, place: usize) -> Result<(), Violation> {
-        let node = &mut self.nodes[place];
+    fn resume(&mut self, node_index: usize) -> Result<(), Violation> {
+        let node = &mut self.nodes[node_index];
         node.paused = node.paused.saturating_sub(1);
-        self.driver().ready(place)
+        self.driver().ready(node_index)
     }
 
-    fn skew(&mut self, place: usize, rate: u64) {
+    fn skew(&mut self, node_index: usize, rate: u64) {
         let now = self.now;
-        self.nodes[place].clock.skew(now, rate);
-        self.nodes[place].armed = u64::MAX;
-        self.driver().arm(place);
+        self.nodes[node_index].clock.skew(now, rate);
+        self.nodes[node_index].armed = u64::MAX;
+        self.driver().arm(node_index);
     }
 
-    fn synced(&mut self, place: usize, upto: Lsn) -> Result<(), Violation> {
-        self.driver().synced(place, upto)
+    fn synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
+        self.driver().synced(node_index, upto)
     }
 
-    fn report_unreachable(&mut self, place: usize, node: NodeId) -> Result<(), Violation> {
+    fn report_unreachable(&mut self, node_index: usize, node: NodeId) -> Result<(), Violation> {
         let input = Input::Unreachable(node);
-        self.driver().input(place, input).map(drop)
+        self.driver().input(node_index, input).map(drop)
     }
 
-    fn back_up(&mut self, place: usize) -> Result<(), Violation> {
+    fn back_up(&mut self, node_index: usize) -> Result<(), Violation> {
         let mut driver = self.driver();
-        let Some(it) = driver.serving(place) else {
+        let Some(context) = driver.serving(node_index) else {
             return Ok(());
         };
-        it.service.keep_snapshot(it.now, it.outbox);
-        driver.serviced(place);
-        driver.ready(place)
+        context.service.keep_snapshot(context.now, context.outbox);
+        driver.serviced(node_index);
+        driver.ready(node_index)
     }
 
-    fn leader_at(&self, place: usize) -> Option<NodeId> {
-        self.typed.processes[place].as_ref()?.protocol.leader()
+    fn leader_at(&self, node_index: usize) -> Option<NodeId> {
+        self.typed.processes[node_index].as_ref()?.protocol.leader()
     }
 
-    fn rosters(&self, place: usize) -> Vec<Roster> {
-        self.typed.rosters(place)
+    fn rosters(&self, node_index: usize) -> Vec<Roster> {
+        self.typed.rosters(node_index)
     }
 
     fn quorum(&self, voters: &Members) -> usize {
@@ -208,15 +208,15 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
         (A::Invariants::PROPERTIES, self.typed.invariants.judged())
     }
 
-    fn configure(&mut self, place: usize, initial_members: &Members) -> Result<(), String> {
-        self.typed.configure(place, initial_members)
+    fn configure(&mut self, node_index: usize, initial_members: &Members) -> Result<(), String> {
+        self.typed.configure(node_index, initial_members)
     }
 
-    fn forget_disk(&mut self, place: usize) {
+    fn forget_disk(&mut self, node_index: usize) {
         let world = &mut self.typed;
-        world.records[place].trim(&world.env.nodes[place].disk);
-        for flight in world.flights.iter_mut().flatten() {
-            flight.is_void |= [flight.from, flight.to].contains(&(place as u16));
+        world.records[node_index].trim(&world.env.nodes[node_index].disk);
+        for packet in world.packets.iter_mut().flatten() {
+            packet.is_void |= [packet.from, packet.to].contains(&(node_index as u16));
         }
     }
 
@@ -239,10 +239,10 @@ impl<A: Algorithm> AnyWorld for Hooked<A> {
         A::founded_on(history).is_some()
     }
 
-    fn write_restored(&mut self, place: usize, history: &History) {
+    fn write_restored(&mut self, node_index: usize, history: &History) {
         for record in A::founded_on(history).unwrap_or_default() {
-            self.nodes[place].disk.append();
-            self.typed.records[place].push(record);
+            self.nodes[node_index].disk.append();
+            self.typed.records[node_index].push(record);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writing and syncing. A node keeps running batches during a sync, and the next sync covers
 //! everything written meanwhile.
 
-use super::{Driver, Environment, Processes as _, World, environment::Due};
+use super::{Driver, Environment, Processes as _, World, environment::ScheduledEvent};
 use crate::{
     Algorithm, Input, Invariants, Lsn, NodeId, Violation, fault::FaultKind, log::Run,
     sim::trace::What,
@@ -10,30 +10,30 @@ use alloc::{format, string::ToString};
 use core::fmt::Debug;
 
 impl<A: Algorithm> World<A> {
-    pub(super) fn write(&mut self, place: usize) {
-        let (env, Some(process)) = (&mut self.env, &mut self.processes[place]) else {
+    pub(super) fn write(&mut self, node_index: usize) {
+        let (env, Some(process)) = (&mut self.env, &mut self.processes[node_index]) else {
             return;
         };
         let forced = process.stepper.effects.forced;
         let (_, _, records) = process.stepper.take_records();
         for record in records {
-            env.append(place, &record, A::entries(&record), forced);
-            self.records[place].push(record);
+            env.append(node_index, &record, A::entries(&record), forced);
+            self.records[node_index].push(record);
         }
-        env.nodes[place].disk.force(forced);
+        env.nodes[node_index].disk.force(forced);
         if env.trace.is_some() {
             for (to, message) in &process.stepper.effects.held {
-                env.trace_held(place, *to, message, process.stepper.effects.forced);
+                env.trace_held(node_index, *to, message, process.stepper.effects.forced);
             }
         }
-        env.schedule_sync(place);
+        env.schedule_sync(node_index);
     }
 
-    pub(super) fn report_durable(&mut self, place: usize) -> Result<(), Violation> {
-        let node = &mut self.env.nodes[place];
+    pub(super) fn report_durable(&mut self, node_index: usize) -> Result<(), Violation> {
+        let node = &mut self.env.nodes[node_index];
         while let Some(lsn) = node.disk.unreported() {
             self.invariants
-                .durable(node.id, &self.records[place][lsn])?;
+                .durable(node.id, &self.records[node_index][lsn])?;
         }
         Ok(())
     }
@@ -41,140 +41,148 @@ impl<A: Algorithm> World<A> {
 
 impl<A: Algorithm> Driver<'_, A> {
     /// A sync has ended, successfully or not.
-    pub(crate) fn sync_ended(&mut self, place: usize, upto: Lsn) -> Result<(), Violation> {
+    pub(crate) fn sync_ended(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
         let env = &mut self.world.env;
-        if env.nodes[place].disk.fails {
+        if env.nodes[node_index].disk.fails {
             // After a failed sync, the state of this process is not trusted any more.
-            env.note(Some(place), || {
+            env.note(Some(node_index), || {
                 What::Fault("a sync fails: the node stops".to_string())
             });
-            self.crash(place, None);
-            self.world.env.stopped.push((place, FaultKind::Eio));
+            self.crash(node_index, None);
+            self.world.env.stopped.push((node_index, FaultKind::Eio));
             return Ok(());
         }
         env.counts.syncs += 1;
-        env.by_node[place].syncs += 1;
-        env.nodes[place].syncs += 1;
-        if env.nodes[place].disk.end_sync(upto) {
-            self.synced(place, upto)?;
+        env.by_node[node_index].syncs += 1;
+        env.nodes[node_index].syncs += 1;
+        if env.nodes[node_index].disk.end_sync(upto) {
+            self.synced(node_index, upto)?;
         }
         let env = &mut self.world.env;
-        if env.nodes[place].disk.needs_sync() && env.may_start_sync(place) {
-            env.start_sync(place);
+        if env.nodes[node_index].disk.needs_sync() && env.may_start_sync(node_index) {
+            env.start_sync(node_index);
         }
         Ok(())
     }
 
     /// Records up to `upto` have become durable.
-    pub(super) fn synced(&mut self, place: usize, upto: Lsn) -> Result<(), Violation> {
-        if let Some(process) = &mut self.world.processes[place] {
+    pub(super) fn synced(&mut self, node_index: usize, upto: Lsn) -> Result<(), Violation> {
+        if let Some(process) = &mut self.world.processes[node_index] {
             process.durable = Some(upto);
         }
-        self.world.env.note(Some(place), || What::Synced { upto });
-        self.watched(place);
-        self.world.report_durable(place)?;
-        if let Some(before) = self.world.env.reclaimable(place)
-            && let Some(process) = &mut self.world.processes[place]
+        self.world
+            .env
+            .note(Some(node_index), || What::Synced { upto });
+        self.watched(node_index);
+        self.world.report_durable(node_index)?;
+        if let Some(before) = self.world.env.reclaimable(node_index)
+            && let Some(process) = &mut self.world.processes[node_index]
         {
             process.inbox.push(Input::Reclaim(before));
         }
-        self.ready(place)
+        self.ready(node_index)
     }
 }
 
 impl Environment {
     /// Counts and traces the next record of a node. Outputs wait for the records up to `forced`.
-    fn append(&mut self, place: usize, record: &dyn Debug, entries: Option<&Run>, forced: Lsn) {
-        let lsn = self.nodes[place].disk.append();
+    fn append(
+        &mut self,
+        node_index: usize,
+        record: &dyn Debug,
+        entries: Option<&Run>,
+        forced: Lsn,
+    ) {
+        let lsn = self.nodes[node_index].disk.append();
         let forced = lsn <= forced;
-        for counts in [&mut self.counts, &mut self.by_node[place]] {
+        for counts in [&mut self.counts, &mut self.by_node[node_index]] {
             counts.records += 1;
             counts.forced += u64::from(forced);
         }
-        self.note(Some(place), || {
+        self.note(Some(node_index), || {
             let text = format!("{record:?}");
             What::Wrote { lsn, text, forced }
         });
         // A membership that is only accepted may be chosen later.
         if let (Some(identities), Some(run)) = (&mut self.identities, entries) {
             for (index, members) in run.memberships() {
-                identities.see(0, index, &members);
+                identities.record_membership(0, index, &members);
             }
         }
     }
 
-    fn may_start_sync(&self, place: usize) -> bool {
-        let node = &self.nodes[place];
-        !self.by_hand && node.is_up && node.disk.outstanding < self.settings.sync_depth
+    fn may_start_sync(&self, node_index: usize) -> bool {
+        let node = &self.nodes[node_index];
+        !self.is_manual && node.is_up && node.disk.outstanding < self.settings.sync_depth
     }
 
     /// Syncs a node's new records: now if outputs wait for them, and otherwise after a while.
-    fn schedule_sync(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn schedule_sync(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         if node.disk.needs_sync() {
-            if self.may_start_sync(place) {
-                self.start_sync(place);
+            if self.may_start_sync(node_index) {
+                self.start_sync(node_index);
             }
-        } else if !self.by_hand && node.disk.is_dirty() && !node.lazy {
+        } else if !self.is_manual && node.disk.is_dirty() && !node.lazy {
             node.lazy = true;
-            let (node, life) = (place as u16, node.life);
-            let at = self.now + self.disk_rng.within(10_000_000..=100_000_000);
-            self.push(at, Due::Lazy { node, life });
+            let (node, incarnation) = (node_index as u16, node.incarnation);
+            let due_at = self.now + self.disk_rng.within(10_000_000..=100_000_000);
+            self.push(due_at, ScheduledEvent::Lazy { node, incarnation });
         }
     }
 
-    pub(super) fn start_sync(&mut self, place: usize) {
+    pub(super) fn start_sync(&mut self, node_index: usize) {
         let settings = &self.settings;
         let jitter = match settings.sync_jitter {
             0 => 0,
             mean => self.disk_rng.exponential(mean),
         };
-        let node = &mut self.nodes[place];
-        let at = self.now + settings.sync_least + jitter + node.disk.slower;
+        let node = &mut self.nodes[node_index];
+        let due_at = self.now + settings.sync_least + jitter + node.disk.extra_latency;
         let upto = node.disk.start_sync().0;
-        let life = node.life;
+        let incarnation = node.incarnation;
         self.push(
-            at,
-            Due::Synced {
-                node: place as u16,
-                life,
+            due_at,
+            ScheduledEvent::Synced {
+                node: node_index as u16,
+                incarnation,
                 upto,
             },
         );
     }
 
     /// A full disk has space again: pending records are written.
-    pub(crate) fn make_room(&mut self, place: usize) {
-        self.nodes[place].disk.full = false;
-        if self.nodes[place].disk.is_dirty() && self.may_start_sync(place) {
-            self.start_sync(place);
+    pub(crate) fn make_room(&mut self, node_index: usize) {
+        self.nodes[node_index].disk.full = false;
+        if self.nodes[node_index].disk.is_dirty() && self.may_start_sync(node_index) {
+            self.start_sync(node_index);
         }
     }
 
     /// Deletes the whole segments that precede `before`.
-    pub(super) fn release_records(&mut self, place: usize, before: Lsn) {
-        let disk = &mut self.nodes[place].disk;
+    pub(super) fn release_records(&mut self, node_index: usize, before: Lsn) {
+        let disk = &mut self.nodes[node_index].disk;
         let first = disk.first();
         disk.release(before, self.settings.segment);
-        if disk.first() > first && !self.shortened.contains(&place) {
-            self.shortened.push(place);
+        if disk.first() > first && !self.shortened.contains(&node_index) {
+            self.shortened.push(node_index);
         }
     }
 
     /// The record before which a node is asked to reclaim its log, if that is due.
-    fn reclaimable(&self, place: usize) -> Option<Lsn> {
-        let (limit, node) = (self.settings.reclaim, &self.nodes[place]);
+    fn reclaimable(&self, node_index: usize) -> Option<Lsn> {
+        let (limit, node) = (self.settings.reclaim, &self.nodes[node_index]);
         let is_due = limit > 0 && node.disk.retained() > limit && node.syncs.is_multiple_of(8);
         is_due.then(|| Lsn(node.disk.first().0 + node.disk.retained() as u64 / 2))
     }
 
     /// Traces a message that waits for the record `after`, unless the trace has shown it recently.
-    fn trace_held(&mut self, place: usize, to: NodeId, message: &dyn Debug, after: Lsn) {
-        let (node, text) = (self.nodes[place].id, format!("{message:?}"));
-        let what = What::Held { to, text, after };
+    fn trace_held(&mut self, node_index: usize, to: NodeId, message: &dyn Debug, after: Lsn) {
+        let (node, text) = (self.nodes[node_index].id, format!("{message:?}"));
+        let held_event = What::Held { to, text, after };
         let mut recent = self.trace.iter().flatten().rev().take(64);
-        if !recent.any(|event| event.node == node && event.what == what) {
-            self.note(Some(place), || what);
+        if !recent.any(|event| event.node == node && event.what == held_event) {
+            self.note(Some(node_index), || held_event);
         }
     }
 }

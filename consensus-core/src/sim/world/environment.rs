@@ -19,17 +19,21 @@ use core::{cmp::Ordering, hash::Hasher as _};
 
 /// An event that is due. Small, because the queue is the hot path.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Due {
+pub(super) enum ScheduledEvent {
     /// The message in this slot arrives.
     Arrive(u32),
     /// A node starts a batch.
-    Run { node: u16, life: u32 },
+    Run { node: u16, incarnation: u32 },
     /// Timers of a node may have expired.
-    Timers { node: u16, life: u32 },
+    Timers { node: u16, incarnation: u32 },
     /// A sync has ended.
-    Synced { node: u16, life: u32, upto: u64 },
+    Synced {
+        node: u16,
+        incarnation: u32,
+        upto: u64,
+    },
     /// A sync begins for records that no output waits for.
-    Lazy { node: u16, life: u32 },
+    Lazy { node: u16, incarnation: u32 },
     /// The snapshot transfer in this slot advances.
     Snapshot(u32),
     /// Hosts send liveness probes, and report silent nodes.
@@ -39,9 +43,9 @@ pub(super) enum Due {
 }
 
 struct Entry {
-    at: u64,
+    due_at: u64,
     sequence: u64,
-    due: Due,
+    due: ScheduledEvent,
 }
 
 impl PartialEq for Entry {
@@ -58,7 +62,7 @@ impl PartialOrd for Entry {
 impl Ord for Entry {
     /// Reversed for the max-heap: the earliest entry first, with ties in scheduling order.
     fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
+        (other.due_at, other.sequence).cmp(&(self.due_at, self.sequence))
     }
 }
 
@@ -88,17 +92,17 @@ pub(crate) struct Environment {
     /// How many were sent of each.
     pub(super) kind_counts: Vec<u64>,
     /// Manual mode: the scenario delivers each message, sync and timer explicitly.
-    pub(crate) by_hand: bool,
+    pub(crate) is_manual: bool,
     /// Events are passed to the services. Otherwise they are only recorded.
     pub(super) serve: bool,
     /// Responses to clients that have not been taken yet.
-    pub(crate) answers: Vec<(NodeId, CallId, Answer)>,
+    pub(crate) responses: Vec<(NodeId, CallId, Answer)>,
     pub(crate) counts: Counts,
     /// The same for each node, without snapshots.
     pub(super) by_node: Vec<Counts>,
     pub(crate) events: u64,
     /// Whether a crash may lose unsynced records, and whether it may tear them.
-    pub(crate) loses: (bool, bool),
+    pub(crate) crash_damage: (bool, bool),
     /// How often a crash has lost records, and torn them.
     pub(crate) losses: (u64, u64),
     /// Decides on crashes at the points that a state machine marks. `None` disables them.
@@ -165,12 +169,12 @@ impl Environment {
             hash: TraceHash::default(),
             kinds: Vec::new(),
             kind_counts: Vec::new(),
-            by_hand: false,
+            is_manual: false,
             serve: true,
-            answers: Vec::new(),
+            responses: Vec::new(),
             counts: Counts::default(),
             events: 0,
-            loses: (true, true),
+            crash_damage: (true, true),
             losses: (0, 0),
             crashes: None,
             stopped: Vec::new(),
@@ -195,50 +199,56 @@ impl Environment {
 
     /// The time of the next event.
     pub(crate) fn next(&self) -> Option<Time> {
-        self.queue.peek().map(|entry| Time::from_nanos(entry.at))
+        self.queue
+            .peek()
+            .map(|entry| Time::from_nanos(entry.due_at))
     }
 
     pub(crate) fn trace_hash(&self) -> u64 {
         self.hash.finish()
     }
 
-    pub(crate) fn call_at(&mut self, at: Time, what: u64) {
-        self.push(at.as_nanos(), Due::Call(what));
+    pub(crate) fn call_at(&mut self, time: Time, callback: u64) {
+        self.push(time.as_nanos(), ScheduledEvent::Call(callback));
     }
 
-    pub(super) fn push(&mut self, at: u64, due: Due) {
+    pub(super) fn push(&mut self, time: u64, due: ScheduledEvent) {
         self.sequence += 1;
         self.queue.push(Entry {
-            at,
+            due_at: time,
             sequence: self.sequence,
             due,
         });
     }
 
     /// Advances the time to the next event, and returns that event.
-    pub(super) fn pop(&mut self) -> Option<Due> {
-        let Entry { at, due, .. } = self.queue.pop()?;
-        debug_assert!(at >= self.now, "time runs backwards");
-        self.now = at;
+    pub(super) fn pop(&mut self) -> Option<ScheduledEvent> {
+        let Entry { due_at, due, .. } = self.queue.pop()?;
+        debug_assert!(due_at >= self.now, "time runs backwards");
+        self.now = due_at;
         self.events += 1;
-        self.hash.write_u64(at);
+        self.hash.write_u64(due_at);
         Some(due)
     }
 
     /// Appends to the trace, if one is kept.
     #[inline]
-    pub(crate) fn note(&mut self, place: Option<usize>, what: impl FnOnce() -> What) {
+    pub(crate) fn note(&mut self, node_index: Option<usize>, event: impl FnOnce() -> What) {
         if self.trace.is_some() {
-            self.append_to_trace(place, what());
+            self.append_to_trace(node_index, event());
         }
     }
 
     #[inline(never)]
-    fn append_to_trace(&mut self, place: Option<usize>, what: What) {
-        let node = place.map_or(NodeId(0), |place| self.nodes[place].id);
-        let at = self.now();
+    fn append_to_trace(&mut self, node_index: Option<usize>, event: What) {
+        let node = node_index.map_or(NodeId(0), |node_index| self.nodes[node_index].id);
+        let time = self.now();
         if let Some(trace) = &mut self.trace {
-            trace.push(TraceEvent { at, node, what });
+            trace.push(TraceEvent {
+                at: time,
+                node,
+                what: event,
+            });
         }
     }
 }

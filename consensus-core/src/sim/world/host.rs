@@ -1,7 +1,7 @@
 //! Simulated hosts. They exchange one liveness probe per pair of nodes and report silent nodes, as
 //! [`Protocol::may_rest`](crate::Protocol::may_rest) requires.
 
-use super::{Environment, World, environment::Due};
+use super::{Environment, World, environment::ScheduledEvent};
 use crate::{Algorithm, Boot, NodeId, Timeouts};
 use alloc::{vec, vec::Vec};
 
@@ -9,7 +9,7 @@ use alloc::{vec, vec::Vec};
 #[derive(Clone, Copy, Debug)]
 struct ProbeState {
     /// The arrival time of the newest probe.
-    heard: u64,
+    last_heard: u64,
     /// The incarnation that sent it.
     boot: Boot,
     /// How often the peer has been reported since it was last heard, and below, when.
@@ -19,7 +19,7 @@ struct ProbeState {
 
 pub(super) struct Host {
     /// Nanoseconds between two probes.
-    every: u64,
+    probe_interval: u64,
     /// A node that is silent for this long is reported.
     timeout: u64,
     /// By receiver and sender.
@@ -32,9 +32,9 @@ pub(super) struct Host {
 
 impl Host {
     /// Makes all hosts treat a node's next incarnation as new, whatever its boot number.
-    pub(super) fn forget(&mut self, place: usize) {
-        self.boots[place] = Boot(0);
-        let probes = self.probes.iter_mut().skip(place);
+    pub(super) fn forget(&mut self, node_index: usize) {
+        self.boots[node_index] = Boot(0);
+        let probes = self.probes.iter_mut().skip(node_index);
         probes
             .step_by(self.boots.len())
             .for_each(|probe| probe.boot = Boot(0));
@@ -63,23 +63,23 @@ impl Environment {
         let timeout = timeouts.silence_max().as_nanos() as u64;
         let count = self.nodes.len();
         let probe = ProbeState {
-            heard: self.now,
+            last_heard: self.now,
             boot: Boot(1),
             reports: 0,
             reported: 0,
         };
         self.host = Some(Host {
-            every: (timeout / 4).max(1),
+            probe_interval: (timeout / 4).max(1),
             timeout,
             probes: vec![probe; count * count],
             boots: vec![Boot(1); count],
             reported: Vec::new(),
         });
-        self.push(self.now, Due::Probes);
+        self.push(self.now, ScheduledEvent::Probes);
     }
 
     /// Whether nodes may quiesce, on their own [hosts](World::host) or on those of another group.
-    pub(crate) const fn may_rest(&self) -> bool {
+    pub(crate) const fn may_quiesce(&self) -> bool {
         self.host.is_some() || self.quiesce_after.is_some()
     }
 
@@ -100,7 +100,7 @@ impl Environment {
         let Some(host) = &mut self.host else {
             return Vec::new();
         };
-        let (every, mut lost) = (host.every, Vec::new());
+        let (interval, mut lost) = (host.probe_interval, Vec::new());
         for to in 0..count {
             let receiver = &self.nodes[to];
             if !receiver.is_running() {
@@ -111,19 +111,19 @@ impl Environment {
                 let sender = &self.nodes[from];
                 let probe = &mut host.probes[to * count + from];
                 if is_new {
-                    (probe.heard, probe.boot, probe.reports) = (now, sender.boot, 0);
+                    (probe.last_heard, probe.boot, probe.reports) = (now, sender.boot, 0);
                 }
                 if sender.is_running()
                     && connected[to * count + from]
-                    && let Some(arrives) = self.network.route(now, from, to, "Sign").arrives
+                    && let Some(arrives_at) = self.network.route(now, from, to, "Sign").arrives_at
                 {
-                    probe.heard = probe.heard.max(arrives);
+                    probe.last_heard = probe.last_heard.max(arrives_at);
                     if core::mem::replace(&mut probe.boot, sender.boot) != sender.boot {
                         (probe.reports, probe.reported) = (1, now);
                         lost.push((to, sender.id));
                     }
                 }
-                let is_silent = now >= probe.heard + host.timeout;
+                let is_silent = now >= probe.last_heard + host.timeout;
                 let is_due = match probe.reports {
                     0 => is_silent,
                     1 => now >= probe.reported + host.timeout,
@@ -139,7 +139,7 @@ impl Environment {
             }
         }
         host.reported.clone_from(&lost);
-        self.push(now + every, Due::Probes);
+        self.push(now + interval, ScheduledEvent::Probes);
         lost
     }
 }

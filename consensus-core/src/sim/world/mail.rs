@@ -1,6 +1,6 @@
 //! Messages in flight between nodes.
 
-use super::{Driver, Environment, Flight, Processes as _, World, environment::Due};
+use super::{Driver, Environment, Packet, Processes as _, World, environment::ScheduledEvent};
 use crate::{Algorithm, Early, Input, Invariants, NodeId, Violation, Wire, sim::trace::What};
 use alloc::{format, vec::Vec};
 use core::{
@@ -11,65 +11,65 @@ use core::{
 impl<A: Algorithm> World<A> {
     pub(super) fn send(
         &mut self,
-        place: usize,
+        node_index: usize,
         to: NodeId,
         mut message: A::Message,
         early: Option<Early>,
     ) -> Result<(), Violation> {
-        let from = self.env.nodes[place].id;
+        let from = self.env.nodes[node_index].id;
         self.invariants.sent(from, &message)?;
         let kind = message.kind();
         message.hash(&mut self.env.hash);
-        let id = self.env.sent(place, to, (kind, &message), early);
+        let id = self.env.sent(node_index, to, (kind, &message), early);
         let Some(target) = self.env.members.position(to) else {
             return Ok(());
         };
-        if target == place {
+        if target == node_index {
             // A message to self is free and immediate.
-            if let Some(process) = &mut self.processes[place] {
+            if let Some(process) = &mut self.processes[node_index] {
                 process.inbox.push(Input::Receive { from, message });
             }
             return Ok(());
         }
         self.env.counts.messages += 1;
-        self.env.by_node[place].messages += 1;
+        self.env.by_node[node_index].messages += 1;
         if self.env.settings.wire {
-            message = self.through_bytes(place, &message)?;
+            message = self.through_bytes(node_index, &message)?;
         }
-        let flight = Flight {
+        let packet = Packet {
             id,
-            from: place as u16,
+            from: node_index as u16,
             to: target as u16,
             sent: self.env.now,
             is_void: false,
             message,
         };
-        if self.env.by_hand {
-            self.put_flight(flight);
+        if self.env.is_manual {
+            self.put_flight(packet);
             return Ok(());
         }
-        let (again, arrives) = self.env.route(place, target, id, kind);
-        if let Some(at) = again {
-            let flight = self.put_flight(flight.clone());
-            self.env.push(at, Due::Arrive(flight));
+        let (duplicate_at, arrives_at) = self.env.route(node_index, target, id, kind);
+        if let Some(time) = duplicate_at {
+            let slot = self.put_flight(packet.clone());
+            self.env.push(time, ScheduledEvent::Arrive(slot));
         }
-        if let Some(at) = arrives {
-            let flight = self.put_flight(flight);
-            self.env.push(at, Due::Arrive(flight));
+        if let Some(time) = arrives_at {
+            let slot = self.put_flight(packet);
+            self.env.push(time, ScheduledEvent::Arrive(slot));
         }
         Ok(())
     }
 
-    /// Encodes and decodes a message of the node at `place`.
+    /// Encodes and decodes a message of the node at `node_index`.
     fn through_bytes(
         &mut self,
-        place: usize,
+        node_index: usize,
         message: &A::Message,
     ) -> Result<A::Message, Violation> {
         self.bytes.clear();
         message.encode(&mut self.bytes);
         self.env.counts.bytes += self.bytes.len() as u64;
-        self.env.by_node[place].bytes += self.bytes.len() as u64;
+        self.env.by_node[node_index].bytes += self.bytes.len() as u64;
         match A::Message::decode(bytes::Bytes::copy_from_slice(&self.bytes)) {
             Ok(read) if read == *message => Ok(read),
             read => Err(Violation {
@@ -79,87 +79,87 @@ impl<A: Algorithm> World<A> {
         }
     }
 
-    fn put_flight(&mut self, flight: Flight<A::Message>) -> u32 {
+    fn put_flight(&mut self, packet: Packet<A::Message>) -> u32 {
         match self.free.pop() {
-            Some(place) => {
-                self.flights[place as usize] = Some(flight);
-                place
+            Some(slot) => {
+                self.packets[slot as usize] = Some(packet);
+                slot
             }
             None => {
-                self.flights.push(Some(flight));
-                (self.flights.len() - 1) as u32
+                self.packets.push(Some(packet));
+                (self.packets.len() - 1) as u32
             }
         }
     }
 
-    pub(crate) fn take_flight(&mut self, place: u32) -> Option<Flight<A::Message>> {
-        let flight = self.flights.get_mut(place as usize)?.take();
-        if flight.is_some() {
-            self.free.push(place);
+    pub(crate) fn take_flight(&mut self, slot: u32) -> Option<Packet<A::Message>> {
+        let packet = self.packets.get_mut(slot as usize)?.take();
+        if packet.is_some() {
+            self.free.push(slot);
         }
-        flight
+        packet
     }
 
     /// Duplicates a message in flight.
-    pub(crate) fn double(&mut self, place: u32) {
-        if let Some(flight) = self.flights.get(place as usize).cloned().flatten() {
-            let (id, kind) = (flight.id, flight.message.kind());
-            let sender = usize::from(flight.from);
+    pub(crate) fn double(&mut self, slot: u32) {
+        if let Some(packet) = self.packets.get(slot as usize).cloned().flatten() {
+            let (id, kind) = (packet.id, packet.message.kind());
+            let sender = usize::from(packet.from);
             let (from, to) = (
                 self.env.nodes[sender].id,
-                self.env.nodes[usize::from(flight.to)].id,
+                self.env.nodes[usize::from(packet.to)].id,
             );
             self.env
                 .note(Some(sender), || What::Doubled { id, from, to, kind });
-            self.put_flight(flight);
+            self.put_flight(packet);
         }
     }
 
     /// The messages in flight, in sending order.
-    pub(crate) fn in_flight(&self) -> Vec<(u32, &Flight<A::Message>)> {
+    pub(crate) fn in_flight(&self) -> Vec<(u32, &Packet<A::Message>)> {
         let mut all: Vec<_> = self
-            .flights
+            .packets
             .iter()
             .enumerate()
-            .filter_map(|(place, flight)| Some((place as u32, flight.as_ref()?)))
+            .filter_map(|(slot, packet)| Some((slot as u32, packet.as_ref()?)))
             .collect();
-        all.sort_by_key(|(_, flight)| flight.id);
+        all.sort_by_key(|(_, packet)| packet.id);
         all
     }
 }
 
 impl<A: Algorithm> Driver<'_, A> {
     /// A message arrives. It is lost if the receiver is down.
-    pub(crate) fn arrive(&mut self, flight: Flight<A::Message>) -> Result<(), Violation> {
+    pub(crate) fn arrive(&mut self, packet: Packet<A::Message>) -> Result<(), Violation> {
         let World { env, processes, .. } = &mut *self.world;
-        let (sender, place) = (usize::from(flight.from), usize::from(flight.to));
-        if flight.is_void || !env.are_connected(place, sender) {
+        let (sender, node_index) = (usize::from(packet.from), usize::from(packet.to));
+        if packet.is_void || !env.are_connected(node_index, sender) {
             return Ok(());
         }
-        let (from, message) = (env.nodes[sender].id, flight.message);
-        env.arrived(sender, place, flight.id, (message.kind(), &message));
-        let Some(process) = &mut processes[place] else {
+        let (from, message) = (env.nodes[sender].id, packet.message);
+        env.arrived(sender, node_index, packet.id, (message.kind(), &message));
+        let Some(process) = &mut processes[node_index] else {
             return Ok(());
         };
         process.inbox.push(Input::Receive { from, message });
-        self.ready(place)
+        self.ready(node_index)
     }
 }
 
 /// A message's kind, and the message for the trace.
-type Described<'a> = (&'static str, &'a dyn Debug);
+type MessageDescription<'a> = (&'static str, &'a dyn Debug);
 
 impl Environment {
-    /// Counts and traces a message that the node at `place` sends. Returns its ID.
+    /// Counts and traces a message that the node at `node_index` sends. Returns its ID.
     fn sent(
         &mut self,
-        place: usize,
+        node_index: usize,
         to: NodeId,
-        (kind, message): Described<'_>,
+        (kind, message): MessageDescription<'_>,
         early: Option<Early>,
     ) -> u64 {
-        match self.kinds.iter().position(|known| *known == kind) {
-            Some(known) => self.kind_counts[known] += 1,
+        match self.kinds.iter().position(|known_kind| *known_kind == kind) {
+            Some(kind_index) => self.kind_counts[kind_index] += 1,
             None => {
                 self.kinds.push(kind);
                 self.kind_counts.push(1);
@@ -167,7 +167,7 @@ impl Environment {
         }
         self.messages += 1;
         let id = self.messages;
-        self.note(Some(place), || What::Sent {
+        self.note(Some(node_index), || What::Sent {
             id,
             to,
             kind,
@@ -181,29 +181,35 @@ impl Environment {
     /// or the message is lost.
     fn route(
         &mut self,
-        place: usize,
+        node_index: usize,
         target: usize,
         id: u64,
         kind: &'static str,
     ) -> (Option<u64>, Option<u64>) {
-        let (mut again, mut arrives) = (None, None);
-        if self.are_connected(place, target) {
-            let fate = self.network.route(self.now, place, target, kind);
-            (again, arrives) = (fate.again, fate.arrives);
+        let (mut duplicate_at, mut arrives_at) = (None, None);
+        if self.are_connected(node_index, target) {
+            let delivery = self.network.route(self.now, node_index, target, kind);
+            (duplicate_at, arrives_at) = (delivery.duplicate_at, delivery.arrives_at);
         }
-        if arrives.is_none() {
-            let (from, to) = (self.nodes[place].id, self.nodes[target].id);
-            self.note(Some(place), || What::Lost { id, from, to, kind });
+        if arrives_at.is_none() {
+            let (from, to) = (self.nodes[node_index].id, self.nodes[target].id);
+            self.note(Some(node_index), || What::Lost { id, from, to, kind });
         }
-        (again, arrives)
+        (duplicate_at, arrives_at)
     }
 
-    /// Traces a message that reaches the machine at `place`.
-    fn arrived(&mut self, sender: usize, place: usize, id: u64, (kind, message): Described<'_>) {
-        let (from, to) = (self.nodes[sender].id, self.nodes[place].id);
+    /// Traces a message that reaches the machine at `node_index`.
+    fn arrived(
+        &mut self,
+        sender: usize,
+        node_index: usize,
+        id: u64,
+        (kind, message): MessageDescription<'_>,
+    ) {
+        let (from, to) = (self.nodes[sender].id, self.nodes[node_index].id);
         self.hash.write_u64(id);
-        match self.nodes[place].is_up {
-            true => self.note(Some(place), || {
+        match self.nodes[node_index].is_up {
+            true => self.note(Some(node_index), || {
                 let text = format!("{message:?}");
                 What::Received { id, from, text }
             }),

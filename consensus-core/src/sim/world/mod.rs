@@ -50,7 +50,7 @@ pub(crate) mod purpose {
     pub(crate) const CRASH: u64 = 12;
     pub(crate) const GROUPS: u64 = 13;
     pub(crate) const OPERATED_NODES: u64 = 14;
-    pub(crate) const OPERATED_REST: u64 = 15;
+    pub(crate) const OPERATED_QUIESCENCE: u64 = 15;
     pub(crate) const OPERATED_WORLD: u64 = 16;
     pub(crate) const OPERATED_PACE: u64 = 17;
     pub(crate) const FAULT: u64 = 100;
@@ -96,7 +96,7 @@ impl WorldConfig {
 
 /// A message in flight.
 #[derive(Clone)]
-pub(crate) struct Flight<M> {
+pub(crate) struct Packet<M> {
     pub(crate) id: u64,
     pub(crate) from: u16,
     pub(crate) to: u16,
@@ -148,16 +148,16 @@ impl Counts {
         self.combined(others, u64::saturating_sub)
     }
 
-    fn combined(self, other: Self, how: fn(u64, u64) -> u64) -> Self {
+    fn combined(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
         Self {
-            messages: how(self.messages, other.messages),
-            bytes: how(self.bytes, other.bytes),
-            syncs: how(self.syncs, other.syncs),
-            records: how(self.records, other.records),
-            forced: how(self.forced, other.forced),
+            messages: combine(self.messages, other.messages),
+            bytes: combine(self.bytes, other.bytes),
+            syncs: combine(self.syncs, other.syncs),
+            records: combine(self.records, other.records),
+            forced: combine(self.forced, other.forced),
             snapshots: (
-                how(self.snapshots.0, other.snapshots.0),
-                how(self.snapshots.1, other.snapshots.1),
+                combine(self.snapshots.0, other.snapshots.0),
+                combine(self.snapshots.1, other.snapshots.1),
             ),
         }
     }
@@ -178,12 +178,12 @@ pub struct World<A: Algorithm> {
     /// The contents of each node's disk.
     records: Vec<Records<A::Record>>,
     invariants: A::Invariants,
-    flights: Vec<Option<Flight<A::Message>>>,
+    packets: Vec<Option<Packet<A::Message>>>,
     free: Vec<u32>,
     out: Output<A>,
     bytes: Vec<u8>,
     /// The events delivered to applications, if they are recorded.
-    pub(crate) told: Option<Vec<(NodeId, A::Event)>>,
+    pub(crate) recorded_events: Option<Vec<(NodeId, A::Event)>>,
     /// Called with the protocol of every node before its start.
     prepare: Option<fn(&mut A)>,
     /// Called with every node's protocol before its start, with or without quiescence.
@@ -229,24 +229,24 @@ impl<A: Algorithm> World<A> {
             config,
             processes,
             records,
-            flights: Vec::new(),
+            packets: Vec::new(),
             free: Vec::new(),
             out: Output::default(),
             bytes: Vec::new(),
-            told: None,
+            recorded_events: None,
             prepare: None,
             plant: None,
         })
     }
 
-    fn options_of(&self, place: usize) -> &A::Options {
-        self.node_options.get(place).unwrap_or(&self.options)
+    fn options_of(&self, node_index: usize) -> &A::Options {
+        self.node_options.get(node_index).unwrap_or(&self.options)
     }
 
     /// Configures a node for its next start, as one of `initial_members`.
-    fn configure(&mut self, place: usize, initial_members: &Members) -> Result<(), String> {
-        let node = self.env.nodes[place].id;
-        self.config[place] = A::config(self.options_of(place), initial_members, node)?;
+    fn configure(&mut self, node_index: usize, initial_members: &Members) -> Result<(), String> {
+        let node = self.env.nodes[node_index].id;
+        self.config[node_index] = A::config(self.options_of(node_index), initial_members, node)?;
         Ok(())
     }
 
@@ -254,8 +254,8 @@ impl<A: Algorithm> World<A> {
     pub(crate) fn set_node_options(&mut self, options: Vec<A::Options>) -> Result<(), String> {
         self.node_options = options;
         let initial_members = self.env.initial_members.clone();
-        for place in 0..self.config.len() {
-            self.configure(place, &initial_members)?;
+        for node_index in 0..self.config.len() {
+            self.configure(node_index, &initial_members)?;
         }
         self.invariants = A::Invariants::new(&self.config[0]);
         Ok(())
@@ -276,8 +276,8 @@ impl<A: Algorithm> World<A> {
     /// Whether a node can handle inputs: it is neither down nor paused.
     #[must_use]
     pub fn is_running(&self, node: NodeId) -> bool {
-        let place = self.env.members.position(node);
-        place.is_some_and(|place| self.env.nodes[place].is_running())
+        let node_index = self.env.members.position(node);
+        node_index.is_some_and(|node_index| self.env.nodes[node_index].is_running())
     }
 
     /// The world's time.
@@ -307,8 +307,8 @@ impl<A: Algorithm> World<A> {
     /// The counts of one node's messages, syncs and records. Zero for a non-member.
     #[must_use]
     pub fn counts_of(&self, node: NodeId) -> Counts {
-        let place = self.env.members.position(node);
-        place.map_or(Counts::default(), |place| self.env.by_node[place])
+        let node_index = self.env.members.position(node);
+        node_index.map_or(Counts::default(), |node_index| self.env.by_node[node_index])
     }
 
     /// Drops messages from `from` to `to` until [`mend`](Self::mend) is called. Has no effect on
@@ -327,9 +327,11 @@ impl<A: Algorithm> World<A> {
     }
 
     /// Messages from `from` to `to` take this much longer than the configured delay.
-    pub fn distance(&mut self, from: NodeId, to: NodeId, more: Duration) {
+    pub fn distance(&mut self, from: NodeId, to: NodeId, extra_delay: Duration) {
         if let Some((from, to)) = self.link(from, to) {
-            self.env.network.lengthen(from, to, more.as_nanos() as u64);
+            self.env
+                .network
+                .lengthen(from, to, extra_delay.as_nanos() as u64);
         }
     }
 
@@ -342,48 +344,55 @@ impl<A: Algorithm> World<A> {
 
     /// Takes the responses to clients since the last call, each with its node and call.
     pub fn take_answers(&mut self) -> Vec<(NodeId, CallId, Answer)> {
-        core::mem::take(&mut self.env.answers)
+        core::mem::take(&mut self.env.responses)
     }
 
     /// The number of messages of a kind that were sent, including those to self.
     #[must_use]
     pub fn sent_of(&self, kind: &str) -> u64 {
-        let known = self.env.kinds.iter().position(|known| *known == kind);
-        known.map_or(0, |known| self.env.kind_counts[known])
+        let kind_index = self
+            .env
+            .kinds
+            .iter()
+            .position(|known_kind| *known_kind == kind);
+        kind_index.map_or(0, |kind_index| self.env.kind_counts[kind_index])
     }
 
     /// From now on services get no events; they are kept for [`take_told`](Self::take_told).
     pub fn observe(&mut self) {
         self.env.serve = false;
-        self.told = Some(Vec::new());
+        self.recorded_events = Some(Vec::new());
     }
 
     /// Events since the last call. Only after [`observe`](Self::observe), as in a
     /// [`Laboratory`](super::measure::Laboratory).
     pub fn take_told(&mut self) -> Vec<(NodeId, A::Event)> {
-        self.told.as_mut().map(core::mem::take).unwrap_or_default()
+        self.recorded_events
+            .as_mut()
+            .map(core::mem::take)
+            .unwrap_or_default()
     }
 
     /// A node's protocol; `None` while it is down.
     #[must_use]
     pub fn protocol(&self, node: NodeId) -> Option<&A> {
-        let place = self.env.members.position(node)?;
-        Some(&self.processes[place].as_ref()?.protocol)
+        let node_index = self.env.members.position(node)?;
+        Some(&self.processes[node_index].as_ref()?.protocol)
     }
 
     /// The records on a node's disk, oldest first, and whether each is synced.
     pub fn records(&self, node: NodeId) -> impl Iterator<Item = (Lsn, &A::Record, bool)> {
-        let place = self.env.members.position(node);
-        place.into_iter().flat_map(|place| {
-            let synced = self.env.nodes[place].disk.synced();
-            let records = self.records[place].iter();
+        let node_index = self.env.members.position(node);
+        node_index.into_iter().flat_map(|node_index| {
+            let synced = self.env.nodes[node_index].disk.synced();
+            let records = self.records[node_index].iter();
             records.map(move |(lsn, record)| (lsn, record, lsn <= synced))
         })
     }
 
-    /// Makes [`step`](Self::step) return [`Step::Called`] with `what` at `at`.
-    pub fn call_at(&mut self, at: Time, what: u64) {
-        self.env.call_at(at, what);
+    /// Makes [`step`](Self::step) return [`Step::Called`] with `callback` at `time`.
+    pub fn call_at(&mut self, time: Time, callback: u64) {
+        self.env.call_at(time, callback);
     }
 
     /// The time of the next event.
@@ -405,36 +414,36 @@ impl<A: Algorithm> World<A> {
     ///
     /// # Errors
     /// A property that these records violate, or a failure to recover from a valid disk.
-    pub fn start(&mut self, place: usize) -> Result<bool, Violation> {
-        Driver::new(self, &mut Hooks::default()).start(place)
+    pub fn start(&mut self, node_index: usize) -> Result<bool, Violation> {
+        Driver::new(self, &mut Hooks::default()).start(node_index)
     }
 
     /// Kills a process. Returns whether it was running.
-    pub fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool {
-        Driver::new(self, &mut Hooks::default()).crash(place, keep)
+    pub fn crash(&mut self, node_index: usize, keep: Option<Keep>) -> bool {
+        Driver::new(self, &mut Hooks::default()).crash(node_index, keep)
     }
 
     /// A client's call reaches a node now. False when the node is down.
     ///
     /// # Errors
     /// The property that the node's next step violates.
-    pub fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation> {
-        Driver::new(self, &mut Hooks::default()).call(place, call)
+    pub fn call(&mut self, node_index: usize, call: Call) -> Result<bool, Violation> {
+        Driver::new(self, &mut Hooks::default()).call(node_index, call)
     }
 
     /// A client no longer waits.
     ///
     /// # Errors
     /// The property that the node's next step violates.
-    pub fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation> {
-        Driver::new(self, &mut Hooks::default()).abandon(place, id)
+    pub fn abandon(&mut self, node_index: usize, id: CallId) -> Result<(), Violation> {
+        Driver::new(self, &mut Hooks::default()).abandon(node_index, id)
     }
 
     /// Passes an input to a node now. False when it is down.
     ///
     /// # Errors
     /// The property that the node's next step violates.
-    pub fn input(&mut self, place: usize, input: Input<A>) -> Result<bool, Violation> {
-        Driver::new(self, &mut Hooks::default()).input(place, input)
+    pub fn input(&mut self, node_index: usize, input: Input<A>) -> Result<bool, Violation> {
+        Driver::new(self, &mut Hooks::default()).input(node_index, input)
     }
 }

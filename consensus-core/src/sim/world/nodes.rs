@@ -1,6 +1,6 @@
 //! Starting, crashing and running nodes, exactly as a real driver would.
 
-use super::{Environment, Processes, Step, Watch, World, environment::Due, snapshots};
+use super::{Environment, Processes, Step, Watch, World, environment::ScheduledEvent, snapshots};
 use crate::{
     Algorithm, Boot, Input, Invariants, Lsn, NodeId, RecoverError, Time, Violation,
     fault::FaultKind,
@@ -8,7 +8,7 @@ use crate::{
     sim::{
         disk::Keep,
         may_crash::survives,
-        process::{Clock, Process, Serves},
+        process::{Clock, Process, ServiceFactory},
         trace::What,
     },
 };
@@ -20,7 +20,7 @@ use core::{fmt::Debug, hash::Hasher, mem};
 pub(crate) struct Hooks<A: Algorithm> {
     pub(crate) watch: Option<Watch<A>>,
     /// Makes services in place of the algorithm's own.
-    pub(crate) serves: Option<Serves<A>>,
+    pub(crate) service_factory: Option<ServiceFactory<A>>,
     /// The services that it has made for the running processes, by place.
     services: Vec<Option<Box<dyn Service<A>>>>,
 }
@@ -29,7 +29,7 @@ impl<A: Algorithm> Default for Hooks<A> {
     fn default() -> Self {
         Self {
             watch: None,
-            serves: None,
+            service_factory: None,
             services: Vec::new(),
         }
     }
@@ -37,11 +37,11 @@ impl<A: Algorithm> Default for Hooks<A> {
 
 impl<A: Algorithm> Hooks<A> {
     /// The next time, on a node's clock, at which a timer expires or the service is due.
-    pub(super) fn next_wake(&self, world: &World<A>, place: usize) -> Option<Time> {
-        let process = world.processes[place].as_ref()?;
+    pub(super) fn next_wake(&self, world: &World<A>, node_index: usize) -> Option<Time> {
+        let process = world.processes[node_index].as_ref()?;
         let service = match &process.service {
             Some(service) => service.next_wake(),
-            None => self.services[place].as_ref()?.next_wake(),
+            None => self.services[node_index].as_ref()?.next_wake(),
         };
         match (process.timers.next(), service) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -57,7 +57,7 @@ pub(crate) struct Driver<'a, A: Algorithm> {
 }
 
 /// A running node's service, and the context needed to call it.
-pub(super) struct Serving<'a, A: Algorithm> {
+pub(super) struct ServiceContext<'a, A: Algorithm> {
     pub(super) service: &'a mut (dyn Service<A> + 'a),
     pub(super) outbox: &'a mut Outbox<A>,
     /// The time on the node's clock.
@@ -71,24 +71,24 @@ impl<'a, A: Algorithm> Driver<'a, A> {
     }
 
     /// `None` while the node is down.
-    pub(super) fn serving(&mut self, place: usize) -> Option<Serving<'_, A>> {
+    pub(super) fn serving(&mut self, node_index: usize) -> Option<ServiceContext<'_, A>> {
         let World { env, processes, .. } = &mut *self.world;
-        let process = processes[place].as_mut()?;
-        Some(Serving {
+        let process = processes[node_index].as_mut()?;
+        Some(ServiceContext {
             service: match &mut process.service {
                 Some(service) => service,
-                None => &mut **self.hooks.services[place].as_mut()?,
+                None => &mut **self.hooks.services[node_index].as_mut()?,
             },
             outbox: &mut process.outbox,
-            now: env.nodes[place].clock.read(env.now),
+            now: env.nodes[node_index].clock.read(env.now),
             env,
         })
     }
 
     /// Calls the function that watches the world, if there is one.
-    pub(super) fn watched(&mut self, place: usize) {
+    pub(super) fn watched(&mut self, node_index: usize) {
         if let Some(watch) = &mut self.hooks.watch {
-            watch(self.world, self.world.env.nodes[place].id);
+            watch(self.world, self.world.env.nodes[node_index].id);
         }
     }
 
@@ -98,62 +98,66 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             return Ok(Step::Idle);
         };
         match due {
-            Due::Arrive(flight) => {
-                if let Some(flight) = self.world.take_flight(flight) {
-                    self.arrive(flight)?;
+            ScheduledEvent::Arrive(slot) => {
+                if let Some(packet) = self.world.take_flight(slot) {
+                    self.arrive(packet)?;
                 }
             }
-            Due::Run { node, life } => {
+            ScheduledEvent::Run { node, incarnation } => {
                 let node = usize::from(node);
-                if env.nodes[node].life == life {
+                if env.nodes[node].incarnation == incarnation {
                     env.nodes[node].due = false;
                     self.run(node)?;
                 }
             }
-            Due::Timers { node, life } => {
+            ScheduledEvent::Timers { node, incarnation } => {
                 let node = usize::from(node);
-                if env.nodes[node].life == life && env.nodes[node].armed == env.now {
+                if env.nodes[node].incarnation == incarnation && env.nodes[node].armed == env.now {
                     env.nodes[node].armed = u64::MAX;
                     self.ready(node)?;
                 }
             }
-            Due::Synced { node, life, upto } => {
+            ScheduledEvent::Synced {
+                node,
+                incarnation,
+                upto,
+            } => {
                 let node = usize::from(node);
-                if env.nodes[node].life == life {
+                if env.nodes[node].incarnation == incarnation {
                     self.sync_ended(node, Lsn(upto))?;
                 }
             }
-            Due::Lazy { node, life } => {
+            ScheduledEvent::Lazy { node, incarnation } => {
                 let node = usize::from(node);
-                if env.nodes[node].life == life {
+                if env.nodes[node].incarnation == incarnation {
                     env.nodes[node].lazy = false;
                     if env.nodes[node].disk.is_dirty() {
                         env.start_sync(node);
                     }
                 }
             }
-            Due::Snapshot(slot) => snapshots::advance(self, slot)?,
-            Due::Probes => {
+            ScheduledEvent::Snapshot(slot) => snapshots::advance(self, slot)?,
+            ScheduledEvent::Probes => {
                 for (to, node) in env.exchange_probes() {
                     self.input(to, Input::Unreachable(node))?;
                 }
             }
-            Due::Call(what) => {
-                env.hash.write_u64(what);
-                return Ok(Step::Called(what));
+            ScheduledEvent::Call(callback) => {
+                env.hash.write_u64(callback);
+                return Ok(Step::Called(callback));
             }
         }
         Ok(Step::Event)
     }
 
-    pub(super) fn start(&mut self, place: usize) -> Result<bool, Violation> {
+    pub(super) fn start(&mut self, node_index: usize) -> Result<bool, Violation> {
         let (world, hooks) = (&mut *self.world, &mut *self.hooks);
-        let Some((id, boot)) = world.env.boot(place) else {
+        let Some((id, boot)) = world.env.boot(node_index) else {
             return Ok(false);
         };
-        let records = world.records[place].iter();
+        let records = world.records[node_index].iter();
         let records = records.map(|(lsn, record)| (lsn, record.clone()));
-        let config = world.config[place].clone();
+        let config = world.config[node_index].clone();
         let recovered = A::recover_within(config, boot, records, world.env.log_memory);
         let mut protocol = recovered.map_err(|error| unrecoverable(id, &error))?;
         if let Some(prepare) = &world.prepare {
@@ -165,62 +169,62 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(plant) = &world.plant {
             plant(&mut protocol);
         }
-        let joined_with = world.identify(place, &mut protocol);
-        let service = match &hooks.serves {
+        let joined_with = world.identify(node_index, &mut protocol);
+        let service = match &hooks.service_factory {
             Some(serves) => {
                 hooks.services.resize_with(world.processes.len(), || None);
-                hooks.services[place] = Some(serves(id));
+                hooks.services[node_index] = Some(serves(id));
                 None
             }
             None => Some(A::service(
-                world.options_of(place),
+                world.options_of(node_index),
                 &world.env.members,
                 id,
                 boot,
             )),
         };
-        let last = world.env.nodes[place].disk.last();
-        let process = world.processes[place].insert(Process::new(protocol, service, last));
+        let last = world.env.nodes[node_index].disk.last();
+        let process = world.processes[node_index].insert(Process::new(protocol, service, last));
         process.inbox.push(Input::Start);
-        world.env.started(place);
+        world.env.started(node_index);
         if let Some(disk) = joined_with
-            && let Some(serving) = self.serving(place)
+            && let Some(serving) = self.serving(node_index)
         {
             serving.service.joined_with(disk);
         }
         let world = &mut *self.world;
-        world.follow_rosters(place);
-        world.report_durable(place)?;
-        if let Some(process) = &world.processes[place] {
+        world.follow_rosters(node_index);
+        world.report_durable(node_index)?;
+        if let Some(process) = &world.processes[node_index] {
             world.invariants.stepped(id, &process.protocol)?;
         }
-        self.run(place)?;
+        self.run(node_index)?;
         Ok(true)
     }
 
-    pub(super) fn crash(&mut self, place: usize, keep: Option<Keep>) -> bool {
+    pub(super) fn crash(&mut self, node_index: usize, keep: Option<Keep>) -> bool {
         let world = &mut *self.world;
-        if !world.env.nodes[place].is_up {
+        if !world.env.nodes[node_index].is_up {
             return false;
         }
-        world.processes[place] = None;
-        if let Some(service) = self.hooks.services.get_mut(place) {
+        world.processes[node_index] = None;
+        if let Some(service) = self.hooks.services.get_mut(node_index) {
             *service = None;
         }
-        world.env.crashed(place, keep);
-        world.records[place].trim(&world.env.nodes[place].disk);
-        self.watched(place);
+        world.env.crashed(node_index, keep);
+        world.records[node_index].trim(&world.env.nodes[node_index].disk);
+        self.watched(node_index);
         true
     }
 
-    pub(super) fn call(&mut self, place: usize, call: Call) -> Result<bool, Violation> {
-        let Some(it) = self.serving(place) else {
+    pub(super) fn call(&mut self, node_index: usize, call: Call) -> Result<bool, Violation> {
+        let Some(context) = self.serving(node_index) else {
             return Ok(false);
         };
-        if it.env.accepts(place, call.id) {
+        if context.env.accepts(node_index, call.id) {
             // The requests stay in the outbox until the node runs, so that later calls join the batch.
-            it.service.call(it.now, call, it.outbox);
-            self.ready(place)?;
+            context.service.call(context.now, call, context.outbox);
+            self.ready(node_index)?;
         }
         Ok(true)
     }
@@ -228,98 +232,100 @@ impl<'a, A: Algorithm> Driver<'a, A> {
     /// Delivers an operator's request to a node. A node that is down never responds.
     pub(super) fn manage(
         &mut self,
-        place: usize,
+        node_index: usize,
         id: CallId,
-        what: Manage,
+        request: Manage,
     ) -> Result<(), Violation> {
-        let Some(it) = self.serving(place) else {
+        let Some(context) = self.serving(node_index) else {
             return Ok(());
         };
-        it.env.hash.write_u64(id.0);
-        it.service.manage(it.now, id, what, it.outbox);
-        self.ready(place)
+        context.env.hash.write_u64(id.0);
+        context
+            .service
+            .manage(context.now, id, request, context.outbox);
+        self.ready(node_index)
     }
 
-    pub(super) fn abandon(&mut self, place: usize, id: CallId) -> Result<(), Violation> {
-        let Some(it) = self.serving(place) else {
+    pub(super) fn abandon(&mut self, node_index: usize, id: CallId) -> Result<(), Violation> {
+        let Some(context) = self.serving(node_index) else {
             return Ok(());
         };
-        it.service.abandon(it.now, id, it.outbox);
-        self.serviced(place);
-        self.ready(place)
+        context.service.abandon(context.now, id, context.outbox);
+        self.serviced(node_index);
+        self.ready(node_index)
     }
 
-    pub(crate) fn input(&mut self, place: usize, input: Input<A>) -> Result<bool, Violation> {
-        let Some(process) = &mut self.world.processes[place] else {
+    pub(crate) fn input(&mut self, node_index: usize, input: Input<A>) -> Result<bool, Violation> {
+        let Some(process) = &mut self.world.processes[node_index] else {
             return Ok(false);
         };
         process.inbox.push(input);
-        self.ready(place)?;
+        self.ready(node_index)?;
         Ok(true)
     }
 
     /// Passes the service's requests to the protocol, and its responses to the clients.
-    pub(super) fn serviced(&mut self, place: usize) {
-        let Some(Process { inbox, outbox, .. }) = &mut self.world.processes[place] else {
+    pub(super) fn serviced(&mut self, node_index: usize) {
+        let Some(Process { inbox, outbox, .. }) = &mut self.world.processes[node_index] else {
             return;
         };
         let env = &mut self.world.env;
         if let Some(guarantees) = &mut env.guarantees {
             for request in &outbox.requests {
-                guarantees.on_request::<A>(env.nodes[place].id, request);
+                guarantees.on_request::<A>(env.nodes[node_index].id, request);
             }
         }
         inbox.extend(outbox.requests.drain(..).map(Input::Request));
-        self.world.env.respond(place, &mut outbox.answers);
+        self.world.env.respond(node_index, &mut outbox.answers);
         if !outbox.snapshots.is_empty() {
             let orders = mem::take(&mut outbox.snapshots);
-            snapshots::execute(self, place, orders);
+            snapshots::execute(self, node_index, orders);
         }
     }
 
     /// Runs batches until nothing is left to do at this time. Never inlined, so that an unoptimised
     /// program links the instance of an optimised dependency.
     #[inline(never)]
-    fn run(&mut self, place: usize) -> Result<(), Violation> {
+    fn run(&mut self, node_index: usize) -> Result<(), Violation> {
         loop {
             let World { env, processes, .. } = &mut *self.world;
-            let node = &env.nodes[place];
-            let Some(process) = processes[place].as_mut().filter(|_| node.is_running()) else {
+            let node = &env.nodes[node_index];
+            let Some(process) = processes[node_index].as_mut().filter(|_| node.is_running()) else {
                 return Ok(());
             };
             // The clock is read after the last input has been taken out of its queue.
             let now = node.clock.read(env.now);
-            if !env.by_hand {
+            if !env.is_manual {
                 while let Some(timer) = process.timers.pop(now) {
                     env.expired += 1;
                     process.inbox.push(Input::Timer(timer));
                 }
             }
-            if let Some(it) = self.serving(place)
-                && it.service.next_wake().is_some_and(|wake| wake <= now)
+            if let Some(context) = self.serving(node_index)
+                && context.service.next_wake().is_some_and(|wake| wake <= now)
             {
-                it.service.wake(now, it.outbox);
+                context.service.wake(now, context.outbox);
             }
-            self.serviced(place);
-            let process = self.world.processes[place].as_ref();
-            if !process.is_some_and(Process::has_work) && !self.world.read_back(place)? {
-                self.arm(place);
+            self.serviced(node_index);
+            let process = self.world.processes[node_index].as_ref();
+            if !process.is_some_and(Process::has_work) && !self.world.read_back(node_index)? {
+                self.arm(node_index);
                 return Ok(());
             }
-            self.batch(place, now)?;
+            self.batch(node_index, now)?;
         }
     }
 
-    fn batch(&mut self, place: usize, now: Time) -> Result<(), Violation> {
+    fn batch(&mut self, node_index: usize, now: Time) -> Result<(), Violation> {
         let world = &mut *self.world;
         let mut out = mem::take(&mut world.out);
-        let (env, Some(process)) = (&mut world.env, &mut world.processes[place]) else {
+        let (env, Some(process)) = (&mut world.env, &mut world.processes[node_index]) else {
             return Ok(());
         };
         if env.trace.is_some() {
             for input in &process.inbox {
                 if !matches!(input, Input::Receive { .. } | Input::Start) {
-                    env.note_debug(place, What::Input, input);
+                    env.note_debug(node_index, What::Input, input);
                 }
             }
         }
@@ -330,77 +336,85 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                 None => process.timers.cancel(timer),
             }
         }
-        let id = env.nodes[place].id;
+        let id = env.nodes[node_index].id;
         world.invariants.stepped(id, &process.protocol)?;
         if process.stepper.effects.has_records() {
-            world.write(place);
+            world.write(node_index);
         }
-        world.follow_rosters(place);
+        world.follow_rosters(node_index);
         if let Some(before) = out.release.take() {
-            world.env.release_records(place, before);
-            world.records[place].trim(&world.env.nodes[place].disk);
+            world.env.release_records(node_index, before);
+            world.records[node_index].trim(&world.env.nodes[node_index].disk);
         }
         for (to, message, early) in out.messages.drain(..) {
-            world.send(place, to, message, early)?;
+            world.send(node_index, to, message, early)?;
         }
         for event in out.events.drain(..) {
-            self.tell(place, now, event)?;
-            if !self.world.env.nodes[place].is_up {
+            self.deliver_event(node_index, now, event)?;
+            if !self.world.env.nodes[node_index].is_up {
                 // Its state machine has crashed.
                 break;
             }
         }
         self.world.out = out;
-        self.serviced(place);
-        self.watched(place);
-        self.world.env.spring_trap(place);
+        self.serviced(node_index);
+        self.watched(node_index);
+        self.world.env.spring_trap(node_index);
         Ok(())
     }
 
-    fn tell(&mut self, place: usize, now: Time, event: A::Event) -> Result<(), Violation> {
+    fn deliver_event(
+        &mut self,
+        node_index: usize,
+        now: Time,
+        event: A::Event,
+    ) -> Result<(), Violation> {
         let world = &mut *self.world;
-        let id = world.env.nodes[place].id;
+        let id = world.env.nodes[node_index].id;
         world.invariants.told(id, &event)?;
         if let Some(guarantees) = &mut world.env.guarantees {
             guarantees.on_event::<A>(id, &event);
         }
-        world.env.note_debug(place, What::Told, &event);
-        if let Some(told) = &mut world.told {
-            told.push((id, event.clone()));
+        world.env.note_debug(node_index, What::Told, &event);
+        if let Some(events) = &mut world.recorded_events {
+            events.push((id, event.clone()));
         }
-        let Some(it) = self.serving(place).filter(|it| it.env.serve) else {
+        let Some(context) = self.serving(node_index).filter(|context| context.env.serve) else {
             return Ok(());
         };
-        if !survives(&mut it.env.crashes, || {
-            it.service.event(now, event, it.outbox)
+        if !survives(&mut context.env.crashes, || {
+            context.service.event(now, event, context.outbox)
         }) {
-            self.crashed_inside(place);
+            self.crashed_inside(node_index);
             return Ok(());
         }
-        if let Some(reason) = it.service.failure() {
+        if let Some(reason) = context.service.failure() {
             return Err(state_mismatch(id, reason));
         }
-        it.env.applied = it.env.applied.max(it.service.applied().unwrap_or_default());
-        if !it.outbox.snapshots.is_empty() {
-            let orders = mem::take(&mut it.outbox.snapshots);
-            snapshots::execute(self, place, orders);
+        context.env.applied = context
+            .env
+            .applied
+            .max(context.service.applied().unwrap_or_default());
+        if !context.outbox.snapshots.is_empty() {
+            let orders = mem::take(&mut context.outbox.snapshots);
+            snapshots::execute(self, node_index, orders);
         }
         Ok(())
     }
 
     /// Handles a crash at a point that the node's state machine marked.
-    fn crashed_inside(&mut self, place: usize) {
-        self.world.env.note(Some(place), || {
+    fn crashed_inside(&mut self, node_index: usize) {
+        self.world.env.note(Some(node_index), || {
             What::Fault("kill inside the state machine".into())
         });
-        self.crash(place, None);
-        self.world.env.stopped.push((place, FaultKind::Kill));
+        self.crash(node_index, None);
+        self.world.env.stopped.push((node_index, FaultKind::Kill));
     }
 
     /// Schedules the next check of a node's timers.
-    pub(super) fn arm(&mut self, place: usize) {
-        if let Some(next) = self.hooks.next_wake(self.world, place) {
-            self.world.env.arm(place, next);
+    pub(super) fn arm(&mut self, node_index: usize) {
+        if let Some(next) = self.hooks.next_wake(self.world, node_index) {
+            self.world.env.arm(node_index, next);
         }
     }
 }
@@ -410,23 +424,25 @@ impl<A: Algorithm> Processes for Driver<'_, A> {
         &mut self.world.env
     }
 
-    fn ready(&mut self, place: usize) -> Result<(), Violation> {
-        match self.world.env.defers_batch(place) {
+    fn ready(&mut self, node_index: usize) -> Result<(), Violation> {
+        match self.world.env.defers_batch(node_index) {
             true => Ok(()),
-            false => self.run(place),
+            false => self.run(node_index),
         }
     }
 
-    fn report_snapshot(&mut self, place: usize, report: SnapshotReport) {
-        let Some(it) = self.serving(place) else {
+    fn report_snapshot(&mut self, node_index: usize, report: SnapshotReport) {
+        let Some(context) = self.serving(node_index) else {
             return;
         };
-        if survives(&mut it.env.crashes, || {
-            it.service.snapshot(it.now, report, it.outbox)
+        if survives(&mut context.env.crashes, || {
+            context
+                .service
+                .snapshot(context.now, report, context.outbox)
         }) {
-            self.serviced(place);
+            self.serviced(node_index);
         } else {
-            self.crashed_inside(place);
+            self.crashed_inside(node_index);
         }
     }
 }
@@ -447,42 +463,43 @@ fn state_mismatch(node: NodeId, reason: &str) -> Violation {
 
 impl Environment {
     /// Begins a node's next incarnation. `None` if the node is up, or cannot or must not start.
-    fn boot(&mut self, place: usize) -> Option<(NodeId, Boot)> {
-        let node = &mut self.nodes[place];
+    fn boot(&mut self, node_index: usize) -> Option<(NodeId, Boot)> {
+        let node = &mut self.nodes[node_index];
         if node.is_up || node.disk.damage.is_some() || node.is_held {
             return None;
         }
         node.boot = Boot(node.boot.0 + 1);
-        node.life += 1;
+        node.incarnation += 1;
         // Drop the old process's snapshot readers. They may hold a resource that the new process
         // needs, such as a file lock.
         for transfer in self.transfers.iter_mut().flatten() {
-            transfer.crashed(place);
+            transfer.crashed(node_index);
         }
         node.armed = u64::MAX;
         node.due = false;
         node.lazy = false;
-        if !self.by_hand {
+        if !self.is_manual {
             node.clock = Clock::started(self.now);
         }
         Some((node.id, node.boot))
     }
 
     /// Records that a node has recovered from its disk.
-    fn started(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn started(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         node.is_up = true;
         let (boot, records) = (node.boot, node.disk.retained());
-        self.hash.write_u64(u64::from(boot.0) << 16 | place as u64);
-        self.note(Some(place), || What::Restarted { boot, records });
+        self.hash
+            .write_u64(u64::from(boot.0) << 16 | node_index as u64);
+        self.note(Some(node_index), || What::Restarted { boot, records });
     }
 
     /// Records a crash, and decides which unsynced records survive it unless `keep` does.
-    fn crashed(&mut self, place: usize, keep: Option<Keep>) {
-        let node = &mut self.nodes[place];
+    fn crashed(&mut self, node_index: usize, keep: Option<Keep>) {
+        let node = &mut self.nodes[node_index];
         node.is_up = false;
-        node.life += 1;
-        let (loses, tears) = self.loses;
+        node.incarnation += 1;
+        let (loses, tears) = self.crash_damage;
         let keep = keep.unwrap_or_else(|| node.disk.draw_loss(&mut self.disk_rng, loses, tears));
         let loss = node.disk.crash(keep);
         if loss.lost > 0 {
@@ -493,70 +510,71 @@ impl Environment {
             }
         }
         self.hash
-            .write_u64(loss.lost << 32 | loss.kept << 16 | place as u64);
-        self.note(Some(place), || What::Crashed {
+            .write_u64(loss.lost << 32 | loss.kept << 16 | node_index as u64);
+        self.note(Some(node_index), || What::Crashed {
             kept: loss.kept,
             lost: loss.lost,
         });
     }
 
     /// Whether a call may reach the node's service. Otherwise it is rejected here.
-    fn accepts(&mut self, place: usize, id: CallId) -> bool {
-        let node = &self.nodes[place];
+    fn accepts(&mut self, node_index: usize, id: CallId) -> bool {
+        let node = &self.nodes[node_index];
         self.hash.write_u64(id.0);
         let refusal = match (node.disk.full, self.refuses_calls) {
             (true, _) => Refusal::DiskFull,
             (false, true) => Refusal::Busy,
             (false, false) => return true,
         };
-        self.answers.push((node.id, id, Answer::Refused(refusal)));
+        self.responses.push((node.id, id, Answer::Refused(refusal)));
         false
     }
 
     /// Passes a service's responses to the clients.
-    fn respond(&mut self, place: usize, responses: &mut Vec<(CallId, Answer)>) {
-        for (id, answer) in responses.drain(..) {
-            self.note_debug(place, What::Answered, &answer);
-            self.answers.push((self.nodes[place].id, id, answer));
+    fn respond(&mut self, node_index: usize, responses: &mut Vec<(CallId, Answer)>) {
+        for (id, response) in responses.drain(..) {
+            self.note_debug(node_index, What::Answered, &response);
+            self.responses
+                .push((self.nodes[node_index].id, id, response));
         }
     }
 
     /// Whether a node's next batch runs a little later, because the node gathers inputs or is slow.
     /// If so, schedules it.
-    fn defers_batch(&mut self, place: usize) -> bool {
-        let node = &mut self.nodes[place];
+    fn defers_batch(&mut self, node_index: usize) -> bool {
+        let node = &mut self.nodes[node_index];
         let wait = self.settings.gather + node.slow;
         if wait > 0 && !mem::replace(&mut node.due, true) {
-            let (node, life) = (place as u16, node.life);
-            self.push(self.now + wait, Due::Run { node, life });
+            let (node, incarnation) = (node_index as u16, node.incarnation);
+            self.push(self.now + wait, ScheduledEvent::Run { node, incarnation });
         }
         wait > 0
     }
 
     /// Counts a batch toward a fault that waits for unsynced records.
-    fn spring_trap(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn spring_trap(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         if node.trap > 0 && node.disk.pending() > 0 {
             node.trap -= 1;
             if node.trap == 0 {
-                self.trapped.push(place);
+                self.trapped.push(node_index);
             }
         }
     }
 
     /// Schedules a check of a node's timers for when its clock shows `next`.
-    fn arm(&mut self, place: usize, next: Time) {
-        let node = &mut self.nodes[place];
-        let at = node.clock.when(next).max(self.now);
-        if self.by_hand || at >= node.armed || node.paused > 0 {
+    fn arm(&mut self, node_index: usize, next: Time) {
+        let node = &mut self.nodes[node_index];
+        let wake_at = node.clock.world_time(next).max(self.now);
+        if self.is_manual || wake_at >= node.armed || node.paused > 0 {
             return;
         }
-        node.armed = at;
-        let (node, life) = (place as u16, node.life);
-        self.push(at, Due::Timers { node, life });
+        node.armed = wake_at;
+        let (node, incarnation) = (node_index as u16, node.incarnation);
+        self.push(wake_at, ScheduledEvent::Timers { node, incarnation });
     }
 
-    fn note_debug(&mut self, place: usize, what: fn(String) -> What, value: &dyn Debug) {
-        self.note(Some(place), || what(format!("{value:?}")));
+    fn note_debug(&mut self, node_index: usize, to_event: fn(String) -> What, value: &dyn Debug) {
+        self.note(Some(node_index), || to_event(format!("{value:?}")));
     }
 }

@@ -22,20 +22,20 @@ impl<A: Algorithm> World<A> {
     ///
     /// # Errors
     /// If the protocol has evicted an entry that a crash could lose, or has released its record.
-    pub(super) fn read_back(&mut self, place: usize) -> Result<bool, Violation> {
-        let node = &self.env.nodes[place];
-        let Some(process) = &mut self.processes[place] else {
+    pub(super) fn read_back(&mut self, node_index: usize) -> Result<bool, Violation> {
+        let node = &self.env.nodes[node_index];
+        let Some(process) = &mut self.processes[node_index] else {
             return Ok(false);
         };
         let mut evictions = process.protocol.evictions();
-        let wanted =
+        let request =
             evictions.find_map(|(log, eviction)| Some((eviction.wanted()?, log, eviction)));
-        let Some((mut read, log, eviction)) = wanted else {
+        let Some((mut read, log, eviction)) = request else {
             return Ok(false);
         };
         let lsns = node.disk.readable(read.records());
         for run in lsns
-            .map(|lsn| &self.records[place][lsn])
+            .map(|lsn| &self.records[node_index][lsn])
             .filter_map(|record| A::entries_of(log, record))
         {
             read.add(run);

@@ -23,22 +23,24 @@ fn cannot_start(detail: String) -> Violation {
 
 impl dyn AnyWorld + '_ {
     /// Kills a node permanently, unless it gets [another disk](Self::replace_disk).
-    pub(crate) fn destroy(&mut self, place: usize) {
-        self.crash(place, None);
-        self.nodes[place].disk.damage = Some(FaultKind::Wipe);
-        self.note(Some(place), || What::Note("its disk is destroyed".into()));
+    pub(crate) fn destroy(&mut self, node_index: usize) {
+        self.crash(node_index, None);
+        self.nodes[node_index].disk.damage = Some(FaultKind::Wipe);
+        self.note(Some(node_index), || {
+            What::Note("its disk is destroyed".into())
+        });
     }
 
     /// Kills a node, and keeps it down until it is [released](Self::release).
-    pub(crate) fn hold(&mut self, place: usize) {
-        self.crash(place, None);
-        self.nodes[place].is_held = true;
-        self.note(Some(place), || What::Note("it stays down".into()));
+    pub(crate) fn hold(&mut self, node_index: usize) {
+        self.crash(node_index, None);
+        self.nodes[node_index].is_held = true;
+        self.note(Some(node_index), || What::Note("it stays down".into()));
     }
 
-    pub(crate) fn release(&mut self, place: usize) -> Result<(), Violation> {
-        self.nodes[place].is_held = false;
-        self.start(place).map(drop)
+    pub(crate) fn release(&mut self, node_index: usize) -> Result<(), Violation> {
+        self.nodes[node_index].is_held = false;
+        self.start(node_index).map(drop)
     }
 
     /// Gives a node the empty `disk` and starts it, unless its machine is down.
@@ -46,53 +48,53 @@ impl dyn AnyWorld + '_ {
     /// `contacts` stand in for the initial members if the node was the only one.
     pub(crate) fn replace_disk(
         &mut self,
-        place: usize,
+        node_index: usize,
         disk: OwnDisk,
         contacts: &[NodeId],
     ) -> Result<(), Violation> {
-        let node = self.nodes[place].id;
+        let node = self.nodes[node_index].id;
         let contacts = contacts.iter().copied().filter(|other| *other != node);
         let others =
             Members::new(self.initial_members.others(node)).or_else(|_| Members::new(contacts));
         let others = others.map_err(|error| cannot_start(format!("{error}")))?;
-        self.configure(place, &others).map_err(cannot_start)?;
-        let starts = self.erase(place);
+        self.configure(node_index, &others).map_err(cannot_start)?;
+        let starts = self.erase(node_index);
         let count = self.nodes.len();
         if let Some(identities) = &mut self.identities {
-            identities.nodes[place] = Identity::new(disk, count);
+            identities.nodes[node_index] = Identity::new(disk, count);
         }
         self.report_disk_replaced(node);
-        self.note(Some(place), || {
+        self.note(Some(node_index), || {
             What::Note(format!("it has a new disk: {disk:?}"))
         });
         if starts {
-            self.start(place)?;
+            self.start(node_index)?;
         }
-        self.report_restart(place)
+        self.report_restart(node_index)
     }
 
     /// Empties a node's disk. Returns whether its machine is up, so that it may start again.
-    fn erase(&mut self, place: usize) -> bool {
+    fn erase(&mut self, node_index: usize) -> bool {
         // The machine's faults persist. Groups that share a log keep their LSNs.
-        let was_up = self.crash(place, Some(Keep::All));
+        let was_up = self.crash(node_index, Some(Keep::All));
         let env: &mut Environment = self;
-        let node = &mut env.nodes[place];
+        let node = &mut env.nodes[node_index];
         node.disk.erase(env.shares_machines);
         if !env.shares_machines {
             // The boot number was on the disk.
             node.boot = Boot(0);
             if let Some(host) = &mut env.host {
-                host.forget(place);
+                host.forget(node_index);
             }
         }
-        self.forget_disk(place);
+        self.forget_disk(node_index);
         was_up || !self.shares_machines
     }
 
     /// A host tells its peers when it has restarted one of its replicas.
-    fn report_restart(&mut self, place: usize) -> Result<(), Violation> {
-        let node = self.nodes[place].id;
-        for other in (0..self.nodes.len()).filter(|other| *other != place) {
+    fn report_restart(&mut self, node_index: usize) -> Result<(), Violation> {
+        let node = self.nodes[node_index].id;
+        for other in (0..self.nodes.len()).filter(|other| *other != node_index) {
             if self.shares_machines {
                 self.report_unreachable(other, node)?;
             }
@@ -103,8 +105,8 @@ impl dyn AnyWorld + '_ {
     /// A snapshot that holds every entry that any node has applied. A restore from it loses nothing
     /// that a client has seen, so the clients' history stays linearizable.
     pub(crate) fn complete_backup(&self) -> Option<&File> {
-        let sound = self.nodes.iter().filter(|node| node.disk.damage.is_none());
-        let files = sound.flat_map(|node| &node.disk.files);
+        let intact = self.nodes.iter().filter(|node| node.disk.damage.is_none());
+        let files = intact.flat_map(|node| &node.disk.files);
         let mut files = files.filter(|file| file.manifest.id.is_self_contained());
         files.find(|file| file.manifest.index == self.applied && self.applied > Index::ZERO)
     }
@@ -136,17 +138,17 @@ impl dyn AnyWorld + '_ {
             ))
         });
         let mut starting = Vec::new();
-        for place in 0..self.nodes.len() {
-            let node = self.nodes[place].id;
-            self.configure(place, &initial_members)
+        for node_index in 0..self.nodes.len() {
+            let node = self.nodes[node_index].id;
+            self.configure(node_index, &initial_members)
                 .map_err(cannot_start)?;
-            starting.extend(self.erase(place).then_some(place));
+            starting.extend(self.erase(node_index).then_some(node_index));
             if initial_members.contains(node) {
-                self.write_restored(place, &history);
-                self.nodes[place].disk.seed(backup.clone());
+                self.write_restored(node_index, &history);
+                self.nodes[node_index].disk.seed(backup.clone());
             }
             if !self.shares_machines {
-                self.nodes[place].is_held = !initial_members.contains(node);
+                self.nodes[node_index].is_held = !initial_members.contains(node);
             }
         }
         let is_initial: Vec<_> = self
@@ -156,12 +158,12 @@ impl dyn AnyWorld + '_ {
             .collect();
         if let Some(identities) = &mut self.identities {
             identities.bootstrap(&is_initial);
-            identities.see(0, index, &members);
+            identities.record_membership(0, index, &members);
         }
         self.reset_invariants();
         self.initial_members = initial_members;
         starting
             .into_iter()
-            .try_for_each(|place| self.start(place).map(drop))
+            .try_for_each(|node_index| self.start(node_index).map(drop))
     }
 }

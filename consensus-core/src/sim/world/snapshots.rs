@@ -1,7 +1,7 @@
 //! Snapshots in the simulator: stored on the nodes' disks, and transferred separately from the
 //! protocol's messages.
 
-use super::{Environment, Processes, environment::Due};
+use super::{Environment, Processes, environment::ScheduledEvent};
 use crate::{
     NodeId, Violation,
     contract::replicated_log::Manifest,
@@ -15,20 +15,20 @@ use std::sync::{Mutex, PoisonError};
 pub(super) struct SnapshotTransfer {
     from: usize,
     to: usize,
-    /// The `life` numbers of both ends: a crash of either one ends the transfer, and leaves nothing behind.
-    lives: (u32, u32),
+    /// The `incarnation` numbers of both ends: a crash of either one ends the transfer, and leaves nothing behind.
+    incarnations: (u32, u32),
     file: File,
     /// The unread chunks of a local snapshot. The state keeps changing meanwhile, as on a real
     /// node. The mutex is never locked: it only keeps [`World`](super::World) `Sync`.
     unread: Option<Mutex<Chunks>>,
     /// The number of pieces left to transfer.
-    left: u64,
+    pieces_left: u64,
 }
 
 impl SnapshotTransfer {
-    /// Handles the crash of the process at `place`.
-    pub(super) fn crashed(&mut self, place: usize) {
-        if self.from == place {
+    /// Handles the crash of the process at `node_index`.
+    pub(super) fn crashed(&mut self, node_index: usize) {
+        if self.from == node_index {
             self.unread = None;
         }
     }
@@ -38,7 +38,7 @@ impl SnapshotTransfer {
 const PIECES: u64 = 12;
 
 /// Executes a service's snapshot requests.
-pub(super) fn execute(nodes: &mut dyn Processes, place: usize, orders: Vec<SnapshotOrder>) {
+pub(super) fn execute(nodes: &mut dyn Processes, node_index: usize, orders: Vec<SnapshotOrder>) {
     for order in orders {
         let env = nodes.env();
         match order {
@@ -47,41 +47,41 @@ pub(super) fn execute(nodes: &mut dyn Processes, place: usize, orders: Vec<Snaps
                     manifest,
                     chunks: Vec::new(),
                 };
-                env.move_snapshot(place, place, file, Some(chunks));
+                env.move_snapshot(node_index, node_index, file, Some(chunks));
             }
             SnapshotOrder::Send { to, manifest, .. } => {
-                let file = env.nodes[place].disk.file(manifest.id).cloned();
+                let file = env.nodes[node_index].disk.file(manifest.id).cloned();
                 match (env.members.position(to), file) {
                     (Some(to), Some(File { chunks, .. })) => {
-                        env.move_snapshot(place, to, File { manifest, chunks }, None);
+                        env.move_snapshot(node_index, to, File { manifest, chunks }, None);
                     }
-                    _ => fail(nodes, place, to, &manifest),
+                    _ => fail(nodes, node_index, to, &manifest),
                 }
             }
-            SnapshotOrder::Open { manifest } => open(nodes, place, manifest),
+            SnapshotOrder::Open { manifest } => open(nodes, node_index, manifest),
         }
     }
 }
 
-fn open(nodes: &mut dyn Processes, place: usize, manifest: Manifest) {
+fn open(nodes: &mut dyn Processes, node_index: usize, manifest: Manifest) {
     let env = nodes.env();
-    let chunks = match env.nodes[place].disk.file(manifest.id) {
+    let chunks = match env.nodes[node_index].disk.file(manifest.id) {
         Some(file) => file.chunks.clone(),
         None => panic!(
             "node {} is told to restore a snapshot at {} that it does not have",
-            env.nodes[place].id, manifest.index
+            env.nodes[node_index].id, manifest.index
         ),
     };
     let chunks = Chunks::new(chunks);
-    nodes.report_snapshot(place, SnapshotReport::Opened { manifest, chunks });
+    nodes.report_snapshot(node_index, SnapshotReport::Opened { manifest, chunks });
 }
 
-fn fail(nodes: &mut dyn Processes, place: usize, to: NodeId, manifest: &Manifest) {
+fn fail(nodes: &mut dyn Processes, node_index: usize, to: NodeId, manifest: &Manifest) {
     let report = SnapshotReport::Failed {
         peer: to,
         id: manifest.id,
     };
-    nodes.report_snapshot(place, report);
+    nodes.report_snapshot(node_index, report);
 }
 
 /// A piece is written, or has arrived at the other end.
@@ -91,34 +91,38 @@ pub(super) fn advance(nodes: &mut dyn Processes, slot: u32) -> Result<(), Violat
         return Ok(());
     };
     let (from, to) = (transfer.from, transfer.to);
-    let alive = |place: usize, life| {
-        let node = &env.nodes[place];
-        node.life == life && node.is_up
+    let alive = |node_index: usize, incarnation| {
+        let node = &env.nodes[node_index];
+        node.incarnation == incarnation && node.is_up
     };
-    if !alive(from, transfer.lives.0) {
+    if !alive(from, transfer.incarnations.0) {
         return Ok(());
     }
     let (source, target) = (env.nodes[from].id, env.nodes[to].id);
     let is_open = from == to || env.network.is_open(from, to);
-    if !alive(to, transfer.lives.1) || !is_open || !env.are_connected(from, to) {
+    if !alive(to, transfer.incarnations.1) || !is_open || !env.are_connected(from, to) {
         fail(nodes, from, target, &transfer.file.manifest);
         return nodes.ready(from);
     }
-    transfer.left -= 1;
+    transfer.pieces_left -= 1;
     if let Some(chunks) = transfer.unread.as_mut().map(Mutex::get_mut) {
         let chunks = chunks.unwrap_or_else(PoisonError::into_inner);
         let File {
             manifest,
             chunks: read,
         } = &mut transfer.file;
-        let count = if transfer.left > 0 { 1 } else { usize::MAX };
+        let count = if transfer.pieces_left > 0 {
+            1
+        } else {
+            usize::MAX
+        };
         read.extend(chunks.take(count));
         manifest.size = read.iter().map(|chunk| chunk.len() as u64).sum();
     }
     let (id, size) = (transfer.file.manifest.id, transfer.file.manifest.size);
-    if transfer.left > 0 {
+    if transfer.pieces_left > 0 {
         if from != to {
-            let bytes = size / (transfer.left + 1);
+            let bytes = size / (transfer.pieces_left + 1);
             for (end, peer) in [(from, target), (to, source)] {
                 nodes.report_snapshot(end, SnapshotReport::Progress { peer, id, bytes });
             }
@@ -156,22 +160,22 @@ impl Environment {
         let transfer = SnapshotTransfer {
             from,
             to,
-            lives: (self.nodes[from].life, self.nodes[to].life),
+            incarnations: (self.nodes[from].incarnation, self.nodes[to].incarnation),
             file,
             unread: unread.map(Mutex::new),
-            left: self.snapshot_rng.within(1..=PIECES),
+            pieces_left: self.snapshot_rng.within(1..=PIECES),
         };
         let free = self.transfers.iter().position(Option::is_none);
-        let place = free.unwrap_or_else(|| {
+        let slot = free.unwrap_or_else(|| {
             self.transfers.push(None);
             self.transfers.len() - 1
         });
-        self.transfers[place] = Some(transfer);
-        self.snapshot_later(place);
+        self.transfers[slot] = Some(transfer);
+        self.snapshot_later(slot);
     }
 
-    fn snapshot_later(&mut self, place: usize) {
-        let at = self.now + 1 + self.snapshot_rng.exponential(20_000_000);
-        self.push(at, Due::Snapshot(place as u32));
+    fn snapshot_later(&mut self, node_index: usize) {
+        let due_at = self.now + 1 + self.snapshot_rng.exponential(20_000_000);
+        self.push(due_at, ScheduledEvent::Snapshot(node_index as u32));
     }
 }

@@ -93,7 +93,7 @@ impl Backup {
     /// # Errors
     /// The same as [`verify`](Self::verify).
     pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
-        let file = snapshot_dir.join(super::name(manifest, super::WHOLE));
+        let file = snapshot_dir.join(super::name(manifest, super::COMPLETE_EXTENSION));
         let opened = File::open(&file).map_err(io_error("open", &file))?;
         let verified = Self::verify_any(opened, &file, WHOLE_FILE)?;
         if (verified.manifest.id, verified.manifest.index) == (manifest.id, manifest.index) {
@@ -113,8 +113,8 @@ impl Backup {
         let entries = fs::read_dir(snapshot_dir).ok()?;
         let snapshot = |entry: io::Result<fs::DirEntry>| {
             let file = entry.ok()?.path();
-            let (index, _) = super::place_of(file.file_stem()?.to_str()?)?;
-            let is_finished = file.extension()? == super::WHOLE;
+            let (index, _) = super::parse_stem(file.file_stem()?.to_str()?)?;
+            let is_finished = file.extension()? == super::COMPLETE_EXTENSION;
             is_finished.then_some((index, file))
         };
         let mut snapshots: Vec<_> = entries.filter_map(snapshot).collect();

@@ -57,9 +57,9 @@ pub(super) struct Writer<'a> {
     direct: Appender,
     path: &'a Path,
     /// File lengths to avoid: those of the corrupt file that this one replaces.
-    taken: Vec<u64>,
+    avoided_lengths: Vec<u64>,
     buffer: Vec<u8>,
-    at: u64,
+    offset: u64,
     synced: u64,
 }
 
@@ -68,27 +68,27 @@ impl<'a> Writer<'a> {
     pub(super) fn new(
         (file, direct): (&'a dyn LogFile, Option<Box<dyn LogFile>>),
         path: &'a Path,
-        taken: Vec<u64>,
+        avoided_lengths: Vec<u64>,
     ) -> Self {
         Self {
             file,
             direct: Appender::new(direct, &[]),
             path,
-            taken,
+            avoided_lengths,
             buffer: Vec::new(),
-            at: 0,
+            offset: 0,
             synced: 0,
         }
     }
 
-    /// Writes and syncs the whole file, and returns its length. Stops without a sync if `goes_on`
-    /// returns `false` after a chunk.
+    /// Writes and syncs the whole file, and returns its length. Stops without a sync if
+    /// `should_continue` returns `false` after a chunk.
     pub(super) fn write(
         mut self,
         cluster: ClusterId,
         manifest: &Manifest,
         chunks: impl Iterator<Item = Bytes>,
-        goes_on: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<u64, SnapshotError> {
         let path = self.path;
         let stopped = || {
@@ -106,7 +106,7 @@ impl<'a> Writer<'a> {
         self.buffer.extend_from_slice(&crc.to_le_bytes());
         let mut number = 0;
         for chunk in chunks {
-            if !goes_on() {
+            if !should_continue() {
                 return stopped();
             }
             let length = u32::try_from(chunk.len()).unwrap_or(END);
@@ -120,7 +120,7 @@ impl<'a> Writer<'a> {
                 self.out()?;
             }
         }
-        if !goes_on() {
+        if !should_continue() {
             return stopped();
         }
         let end = self.end(manifest, number);
@@ -132,28 +132,32 @@ impl<'a> Writer<'a> {
         self.buffer.extend_from_slice(&end);
         self.out()?;
         // Direct writes have padded the last block.
-        if self.file.length().map_err(io_error("read", path))? > self.at {
-            self.file.set_len(self.at).map_err(io_error("cut", path))?;
+        if self.file.length().map_err(io_error("read", path))? > self.offset {
+            self.file
+                .set_len(self.offset)
+                .map_err(io_error("cut", path))?;
         }
         self.file.sync().map_err(io_error("sync", self.path))?;
-        Ok(self.at)
+        Ok(self.offset)
     }
 
     /// Encodes the trailer's body: the manifest and the frame count. Readers ignore the manifest's
     /// size and use the file's length, so the size can be set to a longer varint to avoid a length
     /// in `taken`.
     fn end(&self, manifest: &Manifest, frames: u64) -> Vec<u8> {
-        let before = self.at + self.buffer.len() as u64 + END_HEAD;
-        let with = |size| {
+        let before = self.offset + self.buffer.len() as u64 + END_HEAD;
+        let encode_with_size = |size| {
             let mut end = Vec::new();
             let manifest = manifest.clone();
             Manifest { size, ..manifest }.put(&mut end);
             wire::put_varint(frames, &mut end);
             end
         };
-        let is_free = |end: &Vec<u8>| !self.taken.contains(&(before + end.len() as u64));
-        let others = [u64::MAX, u64::from(u32::MAX)].into_iter().map(with);
-        let end = with(manifest.size);
+        let is_free = |end: &Vec<u8>| !self.avoided_lengths.contains(&(before + end.len() as u64));
+        let others = [u64::MAX, u64::from(u32::MAX)]
+            .into_iter()
+            .map(encode_with_size);
+        let end = encode_with_size(manifest.size);
         match is_free(&end) {
             true => end,
             false => others.into_iter().find(is_free).unwrap_or(end),
@@ -161,19 +165,22 @@ impl<'a> Writer<'a> {
     }
 
     fn out(&mut self) -> Result<(), SnapshotError> {
-        let (bytes, end) = (&self.buffer[..], self.at + self.buffer.len() as u64);
+        let (bytes, end) = (&self.buffer[..], self.offset + self.buffer.len() as u64);
         let blocks_end = end.next_multiple_of(BLOCK);
-        let written = match self.direct.append([bytes].into_iter(), self.at, blocks_end) {
-            Ok(false) => write_all(self.file, bytes, self.at),
+        let written = match self
+            .direct
+            .append([bytes].into_iter(), self.offset, blocks_end)
+        {
+            Ok(false) => write_all(self.file, bytes, self.offset),
             written => written.map(drop),
         };
         written.map_err(io_error("write", self.path))?;
-        self.at = end;
+        self.offset = end;
         self.buffer.clear();
         self.buffer.shrink_to(WRITE * 2);
-        if self.at - self.synced >= SYNC_EVERY {
+        if self.offset - self.synced >= SYNC_EVERY {
             self.file.sync().map_err(io_error("sync", self.path))?;
-            self.synced = self.at;
+            self.synced = self.offset;
         }
         Ok(())
     }
@@ -185,7 +192,7 @@ pub(super) struct Scanner {
     path: PathBuf,
     length: u64,
     /// The offset of the next frame.
-    at: u64,
+    offset: u64,
     number: u64,
     buffer: Vec<u8>,
     /// The range of the file that is in `buffer`.
@@ -205,14 +212,14 @@ impl Scanner {
         path: PathBuf,
         cluster: ClusterId,
     ) -> Result<Self, SnapshotError> {
-        let (scanner, found) = Self::of_any_cluster(file, path)?;
-        if found == cluster {
+        let (scanner, file_cluster) = Self::of_any_cluster(file, path)?;
+        if file_cluster == cluster {
             return Ok(scanner);
         }
         Err(SnapshotError::Foreign {
             file: scanner.path,
             expected: cluster.to_string(),
-            found: found.to_string(),
+            found: file_cluster.to_string(),
         })
     }
 
@@ -226,7 +233,7 @@ impl Scanner {
             file,
             path,
             length,
-            at: 0,
+            offset: 0,
             number: 0,
             buffer: Vec::new(),
             buffered: 0..0,
@@ -257,8 +264,8 @@ impl Scanner {
     /// Reads the manifest from the trailer without reading the frames. Returns `None` if the last
     /// [`READ`] bytes hold no valid trailer.
     pub(super) fn trailer(mut self) -> Option<Manifest> {
-        self.at = self.at.max(self.length.saturating_sub(READ as u64));
-        let tail = self.take((self.length - self.at) as usize).ok()?;
+        self.offset = self.offset.max(self.length.saturating_sub(READ as u64));
+        let tail = self.take((self.length - self.offset) as usize).ok()?;
         // The trailer stores its length at its start, so try every position from the end.
         (0..tail.len()).rev().find_map(|start| {
             let rest = tail[start..].strip_prefix(&END.to_le_bytes())?;
@@ -291,24 +298,24 @@ impl Scanner {
 
     /// The error for a file that has changed since it was verified.
     pub(super) fn changed(&self) -> SnapshotError {
-        self.damaged(self.at, "it was changed while it was read")
+        self.damaged(self.offset, "it was changed while it was read")
     }
 
-    fn damaged(&self, offset: u64, what: &'static str) -> SnapshotError {
+    fn damaged(&self, offset: u64, problem: &'static str) -> SnapshotError {
         // A snapshot that has been pruned meanwhile shrinks.
-        if self.file.is_at(&self.path).is_ok_and(|is_there| !is_there) {
+        if self.file.is_at(&self.path).is_ok_and(|exists| !exists) {
             return io_error("read", &self.path)(std::io::ErrorKind::NotFound.into());
         }
         SnapshotError::Damaged {
             file: self.path.clone(),
             offset,
-            what,
+            what: problem,
         }
     }
 
     /// Reads the next chunk or the trailer, which must be the end of the file.
     pub(super) fn next(&mut self) -> Result<Piece, SnapshotError> {
-        let begin = self.at;
+        let begin = self.offset;
         let head = self.take(8)?;
         let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
         let crc = u32::from_le_bytes([head[4], head[5], head[6], head[7]]);
@@ -335,8 +342,8 @@ impl Scanner {
         let frames = input.varint("frames");
         match (manifest, frames) {
             (Ok(mut manifest), Ok(frames)) if frames == self.number => {
-                if self.at != self.length || input.remaining() > 0 {
-                    return Err(self.damaged(self.at, "something follows its end"));
+                if self.offset != self.length || input.remaining() > 0 {
+                    return Err(self.damaged(self.offset, "something follows its end"));
                 }
                 manifest.size = self.length;
                 Ok(manifest)
@@ -347,26 +354,26 @@ impl Scanner {
 
     /// Reads the next `count` bytes. Rejects a length that extends past the end of the file.
     fn take(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
-        let end = self.at + count as u64;
+        let end = self.offset + count as u64;
         if end > self.length {
-            return Err(self.damaged(self.at, "it ends too early"));
+            return Err(self.damaged(self.offset, "it ends too early"));
         }
         if count >= READ {
             let mut bytes = vec![0; count];
-            self.fill(&mut bytes, self.at)?;
-            self.at = end;
+            self.fill(&mut bytes, self.offset)?;
+            self.offset = end;
             return Ok(bytes.into());
         }
-        if self.at < self.buffered.start || end > self.buffered.end {
-            let size = (self.length - self.at).min(READ as u64) as usize;
+        if self.offset < self.buffered.start || end > self.buffered.end {
+            let size = (self.length - self.offset).min(READ as u64) as usize;
             let mut buffer = core::mem::take(&mut self.buffer);
             buffer.resize(size, 0);
-            self.fill(&mut buffer, self.at)?;
-            self.buffered = self.at..self.at + size as u64;
+            self.fill(&mut buffer, self.offset)?;
+            self.buffered = self.offset..self.offset + size as u64;
             self.buffer = buffer;
         }
-        let from = (self.at - self.buffered.start) as usize;
-        self.at = end;
+        let from = (self.offset - self.buffered.start) as usize;
+        self.offset = end;
         Ok(Bytes::copy_from_slice(&self.buffer[from..from + count]))
     }
 

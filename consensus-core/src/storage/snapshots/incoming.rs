@@ -16,7 +16,7 @@ pub struct Incoming {
     pub(super) manifest: Manifest,
     pub(super) file: Box<dyn LogFile>,
     pub(super) path: PathBuf,
-    at: u64,
+    offset: u64,
     synced: u64,
 }
 
@@ -24,7 +24,7 @@ impl core::fmt::Debug for Incoming {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("Incoming")
             .field("path", &self.path)
-            .field("at", &self.at)
+            .field("at", &self.offset)
             .finish_non_exhaustive()
     }
 }
@@ -35,7 +35,7 @@ impl Incoming {
             manifest,
             file,
             path,
-            at: 0,
+            offset: 0,
             synced: 0,
         }
     }
@@ -49,13 +49,13 @@ impl Incoming {
     /// The number of bytes received so far.
     #[must_use]
     pub const fn offset(&self) -> u64 {
-        self.at
+        self.offset
     }
 
     /// Whether all bytes have been received.
     #[must_use]
     pub const fn is_whole(&self) -> bool {
-        self.at == self.manifest.size
+        self.offset == self.manifest.size
     }
 
     /// Writes `bytes` at [`offset`](Self::offset). Syncs periodically, to bound the amount of
@@ -64,18 +64,18 @@ impl Incoming {
     /// # Errors
     /// On an I/O error, or if the data exceeds the announced size.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        if bytes.len() as u64 > self.manifest.size - self.at {
+        if bytes.len() as u64 > self.manifest.size - self.offset {
             return Err(SnapshotError::Damaged {
                 file: self.path.clone(),
                 offset: self.manifest.size,
                 what: "more bytes arrived than were announced",
             });
         }
-        write_all(&*self.file, bytes, self.at).map_err(io_error("write", &self.path))?;
-        self.at += bytes.len() as u64;
-        if self.at - self.synced >= SYNC_EVERY {
+        write_all(&*self.file, bytes, self.offset).map_err(io_error("write", &self.path))?;
+        self.offset += bytes.len() as u64;
+        if self.offset - self.synced >= SYNC_EVERY {
             self.file.sync().map_err(io_error("sync", &self.path))?;
-            self.synced = self.at;
+            self.synced = self.offset;
         }
         Ok(())
     }

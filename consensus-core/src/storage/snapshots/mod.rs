@@ -72,7 +72,7 @@ fn next_store_number() -> u64 {
 const WRITING: &str = "writing";
 const INCOMING_EXTENSION: &str = "arriving";
 /// The extension of a complete file.
-const WHOLE: &str = "snapshot";
+const COMPLETE_EXTENSION: &str = "snapshot";
 
 /// Files up to this size are verified when the store is opened.
 const VERIFIED_ON_OPEN_MAX: u64 = 4 << 20;
@@ -170,8 +170,8 @@ impl SnapshotStore {
             let path = dir.join(&name);
             match name.rsplit_once('.') {
                 Some((_, WRITING | INCOMING_EXTENSION)) => store.abandon(&path),
-                Some((stem, WHOLE)) => {
-                    if let Some(position) = place_of(stem) {
+                Some((stem, COMPLETE_EXTENSION)) => {
+                    if let Some(position) = parse_stem(stem) {
                         store.discover(position, path);
                     }
                 }
@@ -411,7 +411,7 @@ impl SnapshotStore {
 
     /// Renames a complete, synced file to its final name and syncs the directory.
     fn publish(&self, from: &Path, manifest: &Manifest) -> Result<(), SnapshotError> {
-        let path = self.dir.join(name(manifest, WHOLE));
+        let path = self.dir.join(name(manifest, COMPLETE_EXTENSION));
         self.undeleted.replaced(&path);
         self.files()
             .rename(from, &path)
@@ -614,7 +614,7 @@ fn name(manifest: &Manifest, extension: &str) -> String {
 }
 
 /// Parses the last index and the snapshot ID from a file name.
-fn place_of(stem: &str) -> Option<(Index, SnapshotId)> {
+fn parse_stem(stem: &str) -> Option<(Index, SnapshotId)> {
     let (index, id) = stem.split_once('-')?;
     let index = u64::from_str_radix(index, 16).ok().map(Index)?;
     u128::from_str_radix(id, 16)

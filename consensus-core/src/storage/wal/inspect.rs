@@ -4,7 +4,7 @@ use super::{
     Identity,
     error::OpenError,
     layout::{FILE_MAX, Flaw, Frame, SegmentHeader, Stored, segment_name},
-    recover::{Found, TornTail, identity, names, numbers, recover},
+    recover::{ScannedSegment, TornTail, identity, names, numbers, recover},
     scan::scan,
 };
 use crate::platform::file_system::{FileSystem, RealFileSystem};
@@ -126,8 +126,8 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
     let names = names(files, dir)?;
     let stored = identity(files, dir, &names, None)?;
     let mut segments = BTreeMap::new();
-    let verdict = recover(files, dir, &names, stored, &mut |found| {
-        segments.insert(found.header.number, report(dir, found));
+    let verdict = recover(files, dir, &names, stored, &mut |scanned| {
+        segments.insert(scanned.header.number, report(dir, scanned));
     });
     let (torn, problem) = match verdict {
         Ok(log) => (log.torn, None),
@@ -136,9 +136,9 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
     let numbers = numbers(&names);
     for number in &numbers {
         if !segments.contains_key(number)
-            && let Some(found) = scan_separately(files, dir, *number)
+            && let Some(scanned) = scan_separately(files, dir, *number)
         {
-            segments.insert(*number, report(dir, &found));
+            segments.insert(*number, report(dir, &scanned));
         }
     }
     // A segment that has a successor is sealed.
@@ -164,38 +164,38 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
 
 /// Scans a segment that the validation of the whole log did not reach. Returns `None` if the file
 /// or its header cannot be read.
-fn scan_separately(files: Files<'_>, dir: &Path, number: u64) -> Option<Found> {
+fn scan_separately(files: Files<'_>, dir: &Path, number: u64) -> Option<ScannedSegment> {
     let file = dir.join(segment_name(number));
     let bytes = files.read(&file, FILE_MAX).ok()?;
     let (header, seed) = SegmentHeader::decode(&bytes).ok()?;
-    Some(Found {
+    Some(ScannedSegment {
         scan: scan(&bytes, bytes.len(), &header, seed),
         header,
         length: bytes.len() as u64,
     })
 }
 
-fn report(dir: &Path, found: &Found) -> SegmentReport {
+fn report(dir: &Path, scanned: &ScannedSegment) -> SegmentReport {
     let mut report = SegmentReport {
-        file: dir.join(segment_name(found.header.number)),
-        boot: found.header.boot,
-        bytes: found.length,
-        used: found.scan.end,
+        file: dir.join(segment_name(scanned.header.number)),
+        boot: scanned.header.boot,
+        bytes: scanned.length,
+        used: scanned.scan.end,
         groups: 0,
         seals: 0,
         sealed: true,
         records: BTreeMap::new(),
         released: BTreeMap::new(),
-        flaw: found.scan.stop.as_ref().map(|stop| FlawReport {
+        flaw: scanned.scan.stop.as_ref().map(|stop| FlawReport {
             offset: stop.offset,
             what: match stop.flaw {
-                Flaw::Bytes(what) | Flaw::Content(what) => what.to_string(),
+                Flaw::Bytes(description) | Flaw::Content(description) => description.to_string(),
                 Flaw::Version(version) => std::format!("format version {version}"),
             },
             sealed: stop.sealed || !matches!(stop.flaw, Flaw::Bytes(_)),
         }),
     };
-    for group in &found.scan.groups {
+    for group in &scanned.scan.groups {
         report.sealed = group.frames.is_empty();
         if group.frames.is_empty() {
             report.seals += 1;

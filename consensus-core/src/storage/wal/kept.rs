@@ -9,7 +9,7 @@ use std::{
 
 /// Which records a reader wants.
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(super) enum Selection {
     All,
     /// The newest records of these groups, up to about this many bytes per group.
     Newest(BTreeSet<GroupId>, usize),
@@ -18,8 +18,8 @@ pub(super) enum Wanted {
 }
 
 #[derive(Debug)]
-pub(super) struct Kept {
-    selection: Wanted,
+pub(super) struct RecordCollector {
+    selection: Selection,
     pub(super) by_group: BTreeMap<GroupId, Vec<Recovered>>,
     /// The accounting for each group of which only the newest records are wanted.
     shares: BTreeMap<GroupId, Share>,
@@ -33,8 +33,8 @@ struct Share {
     dropped: Lsn,
 }
 
-impl Kept {
-    pub(super) const fn new(selection: Wanted) -> Self {
+impl RecordCollector {
+    pub(super) const fn new(selection: Selection) -> Self {
         Self {
             selection,
             by_group: BTreeMap::new(),
@@ -52,10 +52,10 @@ impl Kept {
     /// Adds the records of a frame, if they are wanted.
     pub(super) fn take(&mut self, group: GroupId, first: Lsn, bytes: &[u8], end_offsets: &[u32]) {
         let bytes_max = match &self.selection {
-            Wanted::All => None,
-            Wanted::Newest(groups, bytes_max) if groups.contains(&group) => Some(*bytes_max),
-            Wanted::Newest(..) => return,
-            Wanted::NewestOfAll(bytes_max) => Some(*bytes_max),
+            Selection::All => None,
+            Selection::Newest(groups, bytes_max) if groups.contains(&group) => Some(*bytes_max),
+            Selection::Newest(..) => return,
+            Selection::NewestOfAll(bytes_max) => Some(*bytes_max),
         };
         let records = self.by_group.entry(group).or_default();
         copy(group, first, bytes, end_offsets, records);

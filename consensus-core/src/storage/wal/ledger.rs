@@ -3,7 +3,7 @@
 
 use super::{
     index::{Location, RecordIndex},
-    layout::Standing,
+    layout::GroupPosition,
 };
 use crate::{GroupId, Lsn, storage::LogUsage};
 use std::{
@@ -102,7 +102,7 @@ impl Ledger {
     }
 
     /// Records a write group at `bytes` of the newest segment, whose checksum seed is `seed`.
-    pub(super) fn wrote(&mut self, seed: u32, bytes: Range<u64>) {
+    pub(super) fn record_write(&mut self, seed: u32, bytes: Range<u64>) {
         self.location = Location {
             segment: self.segments.back().map_or(0, |segment| segment.number),
             seed,
@@ -165,7 +165,7 @@ impl Ledger {
     }
 
     /// The newest LSN of every group.
-    pub(super) fn lasts(&self) -> &BTreeMap<GroupId, Lsn> {
+    pub(super) fn last_lsns(&self) -> &BTreeMap<GroupId, Lsn> {
         &self.last
     }
 
@@ -189,8 +189,8 @@ impl Ledger {
     }
 
     /// The per-group positions for the next segment's header.
-    pub(super) fn standings(&self) -> Vec<Standing> {
-        let position_of = |(group, last): (&GroupId, &Lsn)| Standing {
+    pub(super) fn positions(&self) -> Vec<GroupPosition> {
+        let position_of = |(group, last): (&GroupId, &Lsn)| GroupPosition {
             group: *group,
             last: *last,
             released: self.released(*group),

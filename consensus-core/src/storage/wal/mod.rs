@@ -133,7 +133,7 @@ use crate::{ClusterId, GroupId, Lsn, NodeId, platform, wire::Splices};
 use executor::Executor;
 use inbox::{Command, Inbox};
 use index::Reader;
-use kept::Wanted;
+use kept::Selection;
 use layout::FILE_MAX;
 use std::{
     boxed::Box, collections::BTreeMap, fmt, path::Path, sync::Arc, time::Duration, vec::Vec,
@@ -229,7 +229,7 @@ impl Wal {
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
         let completion = Box::new(completion);
-        Self::open_for(files, dir, expected, options, completion, Wanted::All)
+        Self::open_for(files, dir, expected, options, completion, Selection::All)
     }
 
     /// Like [`Wal::open_on`], for a log that may not fit into memory. The records are returned by
@@ -250,8 +250,8 @@ impl Wal {
         bytes_max: usize,
     ) -> Result<(Opened, BTreeMap<GroupId, GroupRecords>), OpenError> {
         // The scan keeps up to twice this many bytes of a group.
-        let (completion, wanted) = (Box::new(completion), Wanted::NewestOfAll(bytes_max / 2));
-        let mut opened = Self::open_for(files, dir, expected, options, completion, wanted)?;
+        let (completion, selection) = (Box::new(completion), Selection::NewestOfAll(bytes_max / 2));
+        let mut opened = Self::open_for(files, dir, expected, options, completion, selection)?;
         let mut newest = BTreeMap::<_, Vec<_>>::new();
         for record in core::mem::take(&mut opened.records) {
             newest.entry(record.group).or_default().push(record);
@@ -272,13 +272,13 @@ impl Wal {
         expected: Identity,
         options: Options,
         completion: Box<dyn Completion>,
-        wanted: Wanted,
+        selection: Selection,
     ) -> Result<Opened, OpenError> {
         assert!(
             (1024..=FILE_MAX / 2).contains(&options.segment_bytes),
             "a segment has 2^10 to 2^29 bytes"
         );
-        open::open(files, dir, expected, options, completion, wanted)
+        open::open(files, dir, expected, options, completion, selection)
     }
 
     fn new(
@@ -298,7 +298,7 @@ impl Wal {
         }
     }
 
-    fn hand_over(&mut self, command: Command) {
+    fn submit(&mut self, command: Command) {
         let Some(append) = command.records().filter(|append| append.count() > 0) else {
             return;
         };
@@ -327,7 +327,7 @@ impl Disk for Wal {
     }
 
     fn append_spliced(&mut self, append: Append, splices: Splices) {
-        self.hand_over(Command::Append(append, splices));
+        self.submit(Command::Append(append, splices));
     }
 
     /// # Panics
@@ -339,7 +339,7 @@ impl Disk for Wal {
         let released = self.released.entry(append.group).or_default();
         *released = append.first.max(*released);
         self.reader.index.release(append.group, append.first);
-        self.hand_over(Command::Rewrite(append));
+        self.submit(Command::Rewrite(append));
         true
     }
 

@@ -6,13 +6,13 @@ use super::{
     executor::Executor,
     inbox::Inbox,
     index::Reader,
-    kept::Wanted,
+    kept::Selection,
     layout::{
         FILE_MAX, IDENTITY, IDENTITY_NEW, LOCK, RESERVE, SEGMENT_NEW, SegmentHeader, Stored,
         VERSION, segment_name,
     },
-    recover::{Log, Newest, TornTail, identity, names, recover_wanted},
-    segment::{LogDir, SLACK, WriteFailure, trouble},
+    recover::{Log, NewestSegment, TornTail, identity, names, recover_wanted},
+    segment::{LogDir, SLACK, WriteFailure, classify_error},
     writer::{State, Writer},
 };
 use crate::platform::file_system::{FileSystem, LogFile, used, write_all};
@@ -149,11 +149,11 @@ pub fn format_on(
     let names = files.list(dir).map_err(failed("list", dir))?;
     // Ignore the leftovers of an interrupted format, and the `lost+found` of a new ext4 disk.
     let counts = |name: &String| ![LOCK, IDENTITY_NEW, LOST_AND_FOUND].contains(&name.as_str());
-    let found = names.into_iter().find(counts);
-    if let Some(found) = found {
+    let existing = names.into_iter().find(counts);
+    if let Some(existing) = existing {
         return Err(FormatError::NotEmpty {
             dir: dir.to_owned(),
-            found,
+            found: existing,
         });
     }
     // Test the directory sync before creating files, so that a failure leaves it empty.
@@ -189,16 +189,16 @@ pub(super) fn open(
     expected: Identity,
     options: Options,
     completion: Box<dyn Completion>,
-    wanted: Wanted,
+    selection: Selection,
 ) -> Result<Opened, OpenError> {
     let system = Files(&*files);
-    let found = names(system, dir)?;
+    let file_names = names(system, dir)?;
     // Check before locking, which creates a file: a directory without a log must stay unchanged.
-    identity(system, dir, &found, Some(expected))?;
+    identity(system, dir, &file_names, Some(expected))?;
     let lock = lock(system, dir)?;
-    let found = names(system, dir)?;
-    let stored = identity(system, dir, &found, Some(expected))?;
-    let mut log = recover_wanted(system, dir, &found, stored, wanted, &mut |_| {})?;
+    let file_names = names(system, dir)?;
+    let stored = identity(system, dir, &file_names, Some(expected))?;
+    let mut log = recover_wanted(system, dir, &file_names, stored, selection, &mut |_| {})?;
     let reader = Arc::new(Reader {
         files: Arc::clone(&files),
         dir: dir.to_owned(),
@@ -208,7 +208,7 @@ pub(super) fn open(
         .segment_bytes
         .min(segment_bytes_for(system.capacity(dir)));
     let mut log_dir = LogDir {
-        reserve: has_reserve(system, dir, &found, segment_bytes + SLACK)?,
+        reserve: has_reserve(system, dir, &file_names, segment_bytes + SLACK)?,
         files,
         dir: dir.to_owned(),
         stored,
@@ -223,7 +223,7 @@ pub(super) fn open(
     };
     let boot = prepare(&mut log_dir, &log)?;
     let writer = begin(&mut log_dir, &mut log, boot)?;
-    let durable = log.ledger.lasts().clone();
+    let durable = log.ledger.last_lsns().clone();
     let inbox = Arc::new(Inbox::new());
     let disk = stored.disk;
     let (segment, newest) = writer;
@@ -234,7 +234,10 @@ pub(super) fn open(
     ledger.open(segment.number, segment.length);
     inbox.set_usage(
         ledger.usage(segment_bytes),
-        ledger.reclaim(options.reclaim_segments, log_dir.room(ledger.count())),
+        ledger.reclaim(
+            options.reclaim_segments,
+            log_dir.segment_capacity(ledger.count()),
+        ),
     );
     let writer = Writer {
         inbox: Arc::clone(&inbox),
@@ -333,7 +336,7 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
         // valid write group in the page cache only, and it is about to be reported as durable.
         if newest.sequence > log_dir.stored.sequence {
             write_again(&*file, newest.last..newest.end)
-                .map_err(|error| refuse(&log_dir.dir, trouble("write", &path)(error)))?;
+                .map_err(|error| refuse(&log_dir.dir, classify_error("write", &path)(error)))?;
         }
         file.sync().map_err(io_error("sync", &path))?;
     }
@@ -341,7 +344,7 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
     log_dir.delete_now(&log.leftovers);
     // The directory entries found must also be durable before new files depend on them.
     let synced = log_dir.sync_names();
-    synced.map_err(|trouble| refuse(&log_dir.dir, trouble))?;
+    synced.map_err(|failure| refuse(&log_dir.dir, failure))?;
     // An interrupted start may have used a boot number that the identity file does not record.
     let newest = log.newest.map_or(Boot(0), |newest| newest.boot);
     let boot = log_dir.stored.boot.max(newest);
@@ -357,16 +360,16 @@ fn prepare(log_dir: &mut LogDir, log: &Log) -> Result<Boot, OpenError> {
 /// affected, because each is written after its predecessor was synced.
 fn write_again(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let mut bytes = std::vec![0; 1 << 20];
-    let mut at = range.start;
-    while at < range.end {
-        let most = (range.end - at).min(bytes.len() as u64) as usize;
-        let count = file.read_at(&mut bytes[..most], at)?;
+    let mut offset = range.start;
+    while offset < range.end {
+        let chunk_length = (range.end - offset).min(bytes.len() as u64) as usize;
+        let count = file.read_at(&mut bytes[..chunk_length], offset)?;
         if count == 0 {
             // The file was truncated within the last sector's padding.
             return Ok(());
         }
-        write_all(file, &bytes[..count], at)?;
-        at += count as u64;
+        write_all(file, &bytes[..count], offset)?;
+        offset += count as u64;
     }
     Ok(())
 }
@@ -376,7 +379,7 @@ fn begin(
     log_dir: &mut LogDir,
     log: &mut Log,
     boot: Boot,
-) -> Result<(super::segment::Segment, Option<Newest>), OpenError> {
+) -> Result<(super::segment::Segment, Option<NewestSegment>), OpenError> {
     let stored = log_dir.stored;
     let newest = log.newest;
     let dir: PathBuf = log_dir.dir.clone();
@@ -387,7 +390,7 @@ fn begin(
     }
     match reserved {
         Ok(()) | Err(WriteFailure::Full) => {}
-        Err(trouble) => return Err(refuse(&dir, trouble)),
+        Err(failure) => return Err(refuse(&dir, failure)),
     }
     let header = SegmentHeader {
         cluster: stored.cluster,
@@ -398,11 +401,11 @@ fn begin(
         previous_end: newest.map_or(0, |newest| newest.end),
         sequence: newest.map_or(0, |newest| newest.sequence),
         chain: newest.map_or(0, |newest| newest.chain),
-        standings: log.ledger.standings(),
+        positions: log.ledger.positions(),
     };
     let mut segment = log_dir
         .make_to_fit(&header)
-        .map_err(|trouble| refuse(&dir, trouble))?;
+        .map_err(|failure| refuse(&dir, failure))?;
     let identity = Stored {
         boot,
         segment: header.number,
@@ -411,7 +414,7 @@ fn begin(
     };
     log_dir
         .activate(&mut segment, identity)
-        .map_err(|trouble| refuse(&dir, trouble))?;
+        .map_err(|failure| refuse(&dir, failure))?;
     Ok((segment, newest))
 }
 
@@ -427,8 +430,8 @@ fn delete_released(log_dir: &mut LogDir, log: &mut Log) -> Result<(), WriteFailu
     log_dir.sync_names()
 }
 
-fn refuse(dir: &Path, trouble: WriteFailure) -> OpenError {
-    match trouble {
+fn refuse(dir: &Path, failure: WriteFailure) -> OpenError {
+    match failure {
         WriteFailure::Full => OpenError::Full { dir: dir.into() },
         WriteFailure::Broken(DiskFailure::Broken {
             operation,

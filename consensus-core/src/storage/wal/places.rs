@@ -47,23 +47,23 @@ pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>,
     let files = Files(files);
     let names = names(files, dir)?;
     let stored = identity(files, dir, &names, None)?;
-    let mut found = Vec::new();
+    let mut locations = Vec::new();
     // The number of records before the newest write group. These are sealed.
     let mut sealed = 0;
     recover(files, dir, &names, stored, &mut |segment| {
         let file = dir.join(segment_name(segment.header.number));
         // A segment is created only after everything before it has been synced.
-        sealed = found.len();
+        sealed = locations.len();
         for group in &segment.scan.groups {
-            sealed = found.len();
+            sealed = locations.len();
             let frames = group.frames.iter();
-            found.extend(frames.flat_map(|frame| records(&file, frame)));
+            locations.extend(frames.flat_map(|frame| records(&file, frame)));
         }
     })?;
-    for place in found.iter_mut().take(sealed) {
-        place.sealed = true;
+    for location in locations.iter_mut().take(sealed) {
+        location.sealed = true;
     }
-    Ok(found)
+    Ok(locations)
 }
 
 fn records(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
@@ -80,7 +80,7 @@ fn records(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
     let numbered = (first.0..).zip(ends);
     numbered
         .map(|(lsn, end)| {
-            let place = RecordPlace {
+            let location = RecordPlace {
                 group: *group,
                 lsn: Lsn(lsn),
                 file: file.into(),
@@ -89,7 +89,7 @@ fn records(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
                 sealed: false,
             };
             start = *end;
-            place
+            location
         })
         .collect()
 }

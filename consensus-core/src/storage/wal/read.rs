@@ -2,7 +2,7 @@
 
 use super::{
     Damage, FileSystem, OpenError,
-    kept::Wanted,
+    kept::Selection,
     recover::{identity, names, recover_damaged, recover_wanted},
 };
 use crate::{
@@ -112,7 +112,7 @@ pub fn read_damaged_groups(
     let system = Files(files);
     let file_names = names(system, dir)?;
     let stored = identity(system, dir, &file_names, None)?;
-    let selection = Wanted::Newest(groups, usize::MAX);
+    let selection = Selection::Newest(groups, usize::MAX);
     let log = recover_damaged(system, dir, &file_names, stored, selection)?;
     Ok(log.records.by_group)
 }
@@ -153,7 +153,7 @@ fn read(
         // the segment that it names.
         let stored = identity(system, dir, &file_names, None)?;
         let file_names = names(system, dir)?;
-        let selection = Wanted::Newest(last_lsns.keys().copied().collect(), bytes_max);
+        let selection = Selection::Newest(last_lsns.keys().copied().collect(), bytes_max);
         let mut log = recover_wanted(system, dir, &file_names, stored, selection, &mut |_| {})?;
         let mut read = BTreeMap::new();
         for (group, last) in last_lsns {

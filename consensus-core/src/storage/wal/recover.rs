@@ -4,7 +4,7 @@
 use super::{
     Identity,
     error::{Damage, OpenError, io_error},
-    kept::{Kept, Wanted},
+    kept::{RecordCollector, Selection},
     layout::{
         FILE_MAX, Flaw, Frame, IDENTITY, NO_DOWNGRADE, SegmentHeader, Stored, VERSION,
         segment_name, segment_number,
@@ -34,7 +34,7 @@ pub struct TornTail {
 
 /// A segment as read from disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Found {
+pub(super) struct ScannedSegment {
     pub(super) header: SegmentHeader,
     pub(super) scan: Scan,
     /// The length of the file.
@@ -45,8 +45,8 @@ pub(super) struct Found {
 #[derive(Debug)]
 pub(super) struct Log {
     pub(super) stored: Stored,
-    pub(super) newest: Option<Newest>,
-    pub(super) records: Kept,
+    pub(super) newest: Option<NewestSegment>,
+    pub(super) records: RecordCollector,
     pub(super) ledger: Ledger,
     pub(super) torn: Option<TornTail>,
     /// Released segments whose deletion was interrupted by a crash.
@@ -55,7 +55,7 @@ pub(super) struct Log {
 
 /// The newest segment, in which the log ends.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Newest {
+pub(super) struct NewestSegment {
     pub(super) number: u64,
     pub(super) end: u64,
     /// The offset of its last write group, or `end` if it has none.
@@ -115,9 +115,9 @@ pub(super) fn recover(
     dir: &Path,
     names: &[String],
     stored: Stored,
-    visit: &mut dyn FnMut(&Found),
+    visit: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<Log, OpenError> {
-    recover_wanted(files, dir, names, stored, Wanted::All, visit)
+    recover_wanted(files, dir, names, stored, Selection::All, visit)
 }
 
 /// Like [`recover`], but keeps only the records in `selection` in memory.
@@ -126,8 +126,8 @@ pub(super) fn recover_wanted(
     dir: &Path,
     names: &[String],
     stored: Stored,
-    selection: Wanted,
-    visit: &mut dyn FnMut(&Found),
+    selection: Selection,
+    visit: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<Log, OpenError> {
     let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
     validator.segments(&numbers, visit)?;
@@ -144,7 +144,7 @@ pub(super) fn recover_damaged(
     dir: &Path,
     names: &[String],
     stored: Stored,
-    selection: Wanted,
+    selection: Selection,
 ) -> Result<Log, OpenError> {
     let (mut validator, numbers) = Validator::new(files, dir, names, stored, selection);
     match validator.segments(&numbers, &mut |_| {}) {
@@ -176,7 +176,7 @@ impl<'a> Validator<'a> {
         dir: &'a Path,
         names: &[String],
         stored: Stored,
-        selection: Wanted,
+        selection: Selection,
     ) -> (Self, Vec<u64>) {
         let mut leftovers = numbers(names);
         // A crash while released segments are being deleted may leave any subset of them. The log
@@ -192,7 +192,7 @@ impl<'a> Validator<'a> {
         let log = Log {
             stored,
             newest: None,
-            records: Kept::new(selection),
+            records: RecordCollector::new(selection),
             ledger: Ledger::default(),
             torn: None,
             leftovers,
@@ -210,7 +210,7 @@ impl<'a> Validator<'a> {
     fn segments(
         &mut self,
         numbers: &[u64],
-        visit: &mut dyn FnMut(&Found),
+        visit: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
         // Stay one segment behind, because a segment's end is recorded in its successor's header.
         let mut pending: Option<LoadedSegment> = None;
@@ -270,7 +270,7 @@ impl<'a> Validator<'a> {
         &mut self,
         mut loaded: LoadedSegment,
         link: Option<&SegmentHeader>,
-        visit: &mut dyn FnMut(&Found),
+        visit: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
         let file = self.path(loaded.header.number);
         let length = loaded.bytes.len() as u64;
@@ -279,7 +279,7 @@ impl<'a> Validator<'a> {
             let end = usize::try_from(link.previous_end).unwrap_or(usize::MAX);
             loaded.bytes.truncate(end);
         }
-        let segment = Found {
+        let segment = ScannedSegment {
             scan: scan(&loaded.bytes, loaded.written, &loaded.header, loaded.seed),
             header: loaded.header,
             length,
@@ -289,7 +289,7 @@ impl<'a> Validator<'a> {
             self.begin(&segment.header);
         }
         self.log.ledger.open(segment.header.number, length);
-        for position in &segment.header.standings {
+        for position in &segment.header.positions {
             self.log.ledger.release(position.group, position.released);
         }
         self.collect(&file, &segment.scan, (&loaded.bytes, loaded.seed))?;
@@ -297,7 +297,7 @@ impl<'a> Validator<'a> {
             Some(link) => self.link(&file, &segment, link)?,
             None => self.tail(&file, &segment)?,
         }
-        self.log.newest = Some(Newest {
+        self.log.newest = Some(NewestSegment {
             number: segment.header.number,
             end: segment.scan.end,
             last: segment
@@ -314,7 +314,7 @@ impl<'a> Validator<'a> {
     }
 
     fn begin(&mut self, header: &SegmentHeader) {
-        for position in &header.standings {
+        for position in &header.positions {
             self.oldest.push((position.group, position.last));
             self.log.ledger.start(position.group, position.last);
         }
@@ -329,7 +329,7 @@ impl<'a> Validator<'a> {
     ) -> Result<(), OpenError> {
         for written in &scan.groups {
             let end = written.offset + written.length;
-            self.log.ledger.wrote(seed, written.offset..end);
+            self.log.ledger.record_write(seed, written.offset..end);
             for frame in &written.frames {
                 match frame {
                     Frame::Release { group, before } => {
@@ -365,18 +365,23 @@ impl<'a> Validator<'a> {
     }
 
     /// Checks that a segment ends exactly where its successor's header says.
-    fn link(&self, file: &Path, segment: &Found, link: &SegmentHeader) -> Result<(), OpenError> {
+    fn link(
+        &self,
+        file: &Path,
+        segment: &ScannedSegment,
+        link: &SegmentHeader,
+    ) -> Result<(), OpenError> {
         let scan = &segment.scan;
         if segment.header.boot > link.boot {
             let reason = format!("boot {} follows boot {}", link.boot, segment.header.boot);
             let file = self.path(link.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
-        let proven_lsns = link.standings.iter().map(|s| (s.group, s.last));
+        let proven_lsns = link.positions.iter().map(|s| (s.group, s.last));
         // A segment is synced before its successor is created, so a defect here is never a torn
         // write.
         if let Some(stop) = &scan.stop {
-            let proven_lsns = stop.known.iter().copied().chain(proven_lsns);
+            let proven_lsns = stop.proven_lsns.iter().copied().chain(proven_lsns);
             return Err(self.damage(file, stop.offset, stop.flaw, proven_lsns));
         }
         if scan.end != link.previous_end || scan.sequence != link.sequence {
@@ -396,7 +401,7 @@ impl<'a> Validator<'a> {
     }
 
     /// Checks the end of the newest segment, the only place where a torn write group is legal.
-    fn tail(&mut self, file: &Path, segment: &Found) -> Result<(), OpenError> {
+    fn tail(&mut self, file: &Path, segment: &ScannedSegment) -> Result<(), OpenError> {
         let recorded_segment = self.log.stored.segment;
         if segment.header.number < recorded_segment {
             return Err(self.missing(recorded_segment));
@@ -407,7 +412,7 @@ impl<'a> Validator<'a> {
             // valid checksum over invalid content cannot come from a torn write either.
             let sealed = stop.sealed || scan.sequence < self.log.stored.sequence;
             if sealed || !matches!(stop.flaw, Flaw::Bytes(_)) {
-                let proven_lsns = stop.known.iter().copied();
+                let proven_lsns = stop.proven_lsns.iter().copied();
                 return Err(self.damage(file, stop.offset, stop.flaw, proven_lsns));
             }
             self.log.torn = Some(TornTail {
@@ -426,7 +431,7 @@ impl<'a> Validator<'a> {
     }
 
     /// Checks that neither the newest segment nor the identity file is a stale copy.
-    fn check_staleness(&self, file: &Path, segment: &Found) -> Result<(), OpenError> {
+    fn check_staleness(&self, file: &Path, segment: &ScannedSegment) -> Result<(), OpenError> {
         let (stored, header) = (&self.log.stored, &segment.header);
         if header.number == stored.segment && header.boot != stored.boot {
             let (file, file_boot, log_boot) = if header.boot > stored.boot {

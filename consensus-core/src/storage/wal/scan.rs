@@ -8,7 +8,7 @@ use std::vec::Vec;
 
 /// An intact write group.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Group {
+pub(super) struct WriteGroup {
     pub(super) offset: u64,
     pub(super) length: u64,
     pub(super) sequence: u64,
@@ -17,7 +17,7 @@ pub(super) struct Group {
 
 /// The first invalid write group, at which the scan stopped.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Stop {
+pub(super) struct ScanStop {
     pub(super) offset: u64,
     pub(super) flaw: Flaw,
     /// Whether a later write group's header is intact, which proves that this one had been synced
@@ -25,14 +25,14 @@ pub(super) struct Stop {
     pub(super) sealed: bool,
     /// The last LSNs, by protocol group, that intact headers and frames from here on prove to have
     /// been written.
-    pub(super) known: Vec<(GroupId, Lsn)>,
+    pub(super) proven_lsns: Vec<(GroupId, Lsn)>,
 }
 
 /// The result of scanning one segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Scan {
     /// The consecutive intact write groups from the start of the segment.
-    pub(super) groups: Vec<Group>,
+    pub(super) groups: Vec<WriteGroup>,
     /// The offset at which they end.
     pub(super) end: u64,
     /// The sequence number of the last intact write group; `chain` is its checksum. Both come from
@@ -40,7 +40,7 @@ pub(super) struct Scan {
     pub(super) sequence: u64,
     pub(super) chain: u32,
     /// `None` if only zeros follow `end`.
-    pub(super) stop: Option<Stop>,
+    pub(super) stop: Option<ScanStop>,
     /// The number of bytes from `end` through the last non-zero byte.
     pub(super) garbage: u64,
 }
@@ -76,7 +76,7 @@ pub(super) fn scan(bytes: &[u8], written: usize, header: &SegmentHeader, seed: u
 }
 
 /// Decodes the write group at `scan.end`, and returns it with its checksum.
-fn next(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(Group, u32), Flaw> {
+fn next(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup, u32), Flaw> {
     let header = GroupHeader::decode(bytes, scan.end, seed)?;
     if header.sequence != scan.sequence + 1 {
         return Err(Flaw::Content("a write group is out of sequence"));
@@ -86,7 +86,7 @@ fn next(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(Group, u32), Flaw> {
     }
     let mut frames = Vec::new();
     header.frames(bytes, scan.end, &mut frames)?;
-    let group = Group {
+    let group = WriteGroup {
         offset: scan.end,
         length: header.length,
         sequence: header.sequence,
@@ -97,16 +97,16 @@ fn next(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(Group, u32), Flaw> {
 
 /// Searches for later write groups after an invalid one. Tries every sector, because a length in
 /// corrupt data cannot be trusted.
-fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used: u64) -> Stop {
-    let mut stop = Stop {
+fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used: u64) -> ScanStop {
+    let mut stop = ScanStop {
         offset: scan.end,
         flaw,
         sealed: false,
-        known: Vec::new(),
+        proven_lsns: Vec::new(),
     };
     // The invalid group's own header may still be intact and tell which records it held.
     if let Ok(header) = GroupHeader::decode(bytes, scan.end, seed) {
-        note(bytes, scan.end, &header, &mut stop.known);
+        add_proven_lsns(bytes, scan.end, &header, &mut stop.proven_lsns);
     }
     let mut offset = scan.end + SECTOR;
     while offset < used {
@@ -117,16 +117,21 @@ fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used: u64
         // The invalid group has the number `scan.sequence + 1`. The writer starts a later group
         // only after it has synced that one.
         stop.sealed |= header.sequence > scan.sequence + 1;
-        note(bytes, offset, &header, &mut stop.known);
+        add_proven_lsns(bytes, offset, &header, &mut stop.proven_lsns);
         offset = align(offset + header.length);
     }
     stop
 }
 
-/// Adds to `known` the LSNs that a write group proves to have been written: those of its frames and
-/// those that it seals.
-fn note(bytes: &[u8], offset: u64, header: &GroupHeader, known: &mut Vec<(GroupId, Lsn)>) {
-    known.extend_from_slice(&header.sealed);
+/// Adds to `proven_lsns` the LSNs that a write group proves to have been written: those of its
+/// frames and those that it seals.
+fn add_proven_lsns(
+    bytes: &[u8],
+    offset: u64,
+    header: &GroupHeader,
+    proven_lsns: &mut Vec<(GroupId, Lsn)>,
+) {
+    proven_lsns.extend_from_slice(&header.sealed);
     let mut frames = Vec::new();
     // The frames before an invalid one are still valid evidence.
     let _ = header.frames(bytes, offset, &mut frames);
@@ -136,7 +141,7 @@ fn note(bytes: &[u8], offset: u64, header: &GroupHeader, known: &mut Vec<(GroupI
         } = frame
             && !ends.is_empty()
         {
-            known.push((group, Lsn(first.0 + ends.len() as u64 - 1)));
+            proven_lsns.push((group, Lsn(first.0 + ends.len() as u64 - 1)));
         }
     }
 }
@@ -160,7 +165,7 @@ mod tests {
             previous_end: 0,
             sequence: 0,
             chain: 0,
-            standings: Vec::new(),
+            positions: Vec::new(),
         };
         let (bytes, seed) = header.encode();
         (header, bytes, seed)
@@ -181,8 +186,8 @@ mod tests {
         scan(&bytes, bytes.len(), &header, seed)
     }
 
-    fn put(at: usize, value: u32) -> impl FnOnce(&mut [u8]) {
-        move |bytes| bytes[at..at + 4].copy_from_slice(&value.to_le_bytes())
+    fn put(offset: usize, value: u32) -> impl FnOnce(&mut [u8]) {
+        move |bytes| bytes[offset..offset + 4].copy_from_slice(&value.to_le_bytes())
     }
 
     #[test]
@@ -195,11 +200,15 @@ mod tests {
     fn st_16_a_length_that_cannot_be_is_refused_though_its_checksum_holds() {
         // The group's length, frame count and seal count; the frame's length, record count and
         // kind.
-        for at in [16, 28, 32, 40 + 4, 40 + 12, 40 + 24] {
+        for offset in [16, 28, 32, 40 + 4, 40 + 12, 40 + 24] {
             for value in [0, 1 << 31, u32::MAX] {
-                let scan = forged(put(at, value));
-                let harmless = at == 32 && value == 0;
-                assert_eq!(scan.stop.is_some(), !harmless, "byte {at} set to {value}");
+                let scan = forged(put(offset, value));
+                let harmless = offset == 32 && value == 0;
+                assert_eq!(
+                    scan.stop.is_some(),
+                    !harmless,
+                    "byte {offset} set to {value}"
+                );
             }
         }
     }

@@ -2,7 +2,7 @@
 //! newest segment in the identity file.
 
 use super::layout::{
-    Finished, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
+    EncodedGroup, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
 };
 use crate::platform::NodeBug;
 use crate::platform::file_system::{BLOCK, FileSystem, LogFile, is_full, write_all};
@@ -41,7 +41,7 @@ pub(super) enum WriteFailure {
 }
 
 /// For `map_err`: classifies an error of `operation` on `file`.
-pub(super) fn trouble(
+pub(super) fn classify_error(
     operation: &'static str,
     file: &Path,
 ) -> impl FnOnce(io::Error) -> WriteFailure {
@@ -54,8 +54,8 @@ pub(super) fn trouble(
     }
 }
 
-/// Like [`trouble`], for operations in which a full disk is fatal too. After a failed sync, for
-/// example, it is unknown which writes reached the disk.
+/// Like [`classify_error`], for operations in which a full disk is fatal too. After a failed sync,
+/// for example, it is unknown which writes reached the disk.
 pub(super) fn broken(
     operation: &'static str,
     file: &Path,
@@ -87,17 +87,17 @@ pub(super) struct Segment {
 impl Segment {
     /// Writes `group` at `end`, followed by zeros up to `zeros_end`. Does not sync or advance
     /// `end`.
-    pub(super) fn write(&mut self, group: &Finished<'_>, zeros_end: u64) -> io::Result<()> {
+    pub(super) fn write(&mut self, group: &EncodedGroup<'_>, zeros_end: u64) -> io::Result<()> {
         let end = self.end + group.length();
         let blocks_end = end.next_multiple_of(BLOCK).max(zeros_end / BLOCK * BLOCK);
         // A direct write covers whole blocks, and the segment's last block may be partial.
         if blocks_end <= self.length && self.direct.append(group.pieces(), self.end, blocks_end)? {
             return Ok(());
         }
-        let mut at = self.end;
+        let mut offset = self.end;
         for piece in group.pieces() {
-            write_all(&*self.file, piece, at)?;
-            at += piece.len() as u64;
+            write_all(&*self.file, piece, offset)?;
+            offset += piece.len() as u64;
         }
         write_zeros(&*self.file, end..zeros_end)
     }
@@ -129,7 +129,7 @@ impl LogDir {
     }
 
     /// How many segments the log could have on this file system, given that it has `count` now.
-    pub(super) fn room(&self, count: usize) -> usize {
+    pub(super) fn segment_capacity(&self, count: usize) -> usize {
         let free = self
             .files()
             .free(&self.dir)
@@ -167,9 +167,9 @@ impl LogDir {
         };
         let path = self.path(&segment_name(header.number));
         // The rename can fail on a full disk: the directory may need space for the longer name.
-        if let Err(trouble) = self.rename(&from, &path) {
+        if let Err(failure) = self.rename(&from, &path) {
             let _ = self.files().remove(&from);
-            return Err(trouble);
+            return Err(failure);
         }
         self.sync_names()?;
         let direct = self.files().open_direct(&path);
@@ -189,19 +189,19 @@ impl LogDir {
     /// [`SHORTEST`]. Each start frees the unused part of the previous segment, which is slightly
     /// less than a full one.
     pub(super) fn make_to_fit(&mut self, header: &SegmentHeader) -> Result<Segment, WriteFailure> {
-        let usual = self.segment_bytes;
-        let mut made = self.make(header, header.end());
+        let configured_bytes = self.segment_bytes;
+        let mut result = self.make(header, header.end());
         // Shrink in small steps: other programs may take the remaining space, and the next start
         // then has only what this segment holds.
-        while matches!(made, Err(WriteFailure::Full)) && self.segment_bytes > SHORTEST {
+        while matches!(result, Err(WriteFailure::Full)) && self.segment_bytes > SHORTEST {
             self.segment_bytes = (self.segment_bytes / 8 * 7).max(SHORTEST);
             // Go through the reserve, whose slack leaves space for the identity file.
-            made = self
+            result = self
                 .replenish()
                 .and_then(|()| self.make(header, header.end()));
         }
-        self.segment_bytes = usual;
-        made
+        self.segment_bytes = configured_bytes;
+        result
     }
 
     fn fill(
@@ -210,11 +210,15 @@ impl LogDir {
         bytes: &[u8],
         length: u64,
     ) -> Result<Box<dyn LogFile>, WriteFailure> {
-        let file = self.files().create(path).map_err(trouble("create", path))?;
+        let file = self
+            .files()
+            .create(path)
+            .map_err(classify_error("create", path))?;
         if length > 0 {
-            file.allocate(length).map_err(trouble("allocate", path))?;
+            file.allocate(length)
+                .map_err(classify_error("allocate", path))?;
         }
-        write_all(&*file, bytes, 0).map_err(trouble("write", path))?;
+        write_all(&*file, bytes, 0).map_err(classify_error("write", path))?;
         file.sync().map_err(broken("fdatasync", path))?;
         Ok(file)
     }
@@ -227,7 +231,7 @@ impl LogDir {
         let file = self.files().open(&path).map_err(broken("open", &path))?;
         file.set_len(self.segment_bytes)
             .map_err(broken("truncate", &path))?;
-        write_all(&*file, bytes, 0).map_err(trouble("write", &path))?;
+        write_all(&*file, bytes, 0).map_err(classify_error("write", &path))?;
         file.sync().map_err(broken("fdatasync", &path))?;
         self.reserve = false;
         Ok((path, file))
@@ -239,9 +243,9 @@ impl LogDir {
             return Ok(());
         }
         let path = self.path(RESERVE);
-        if let Err(trouble) = self.fill(&path, &[], self.segment_bytes + SLACK) {
+        if let Err(failure) = self.fill(&path, &[], self.segment_bytes + SLACK) {
             let _ = self.files().remove(&path);
-            return Err(trouble);
+            return Err(failure);
         }
         self.sync_names()?;
         self.reserve = true;
@@ -264,7 +268,7 @@ impl LogDir {
             // A segment that came from the reserve may be shorter than its first record.
             let length = (segment.length.min(self.segment_bytes) / 8 * 7).max(shortest);
             let shortened = segment.file.set_len(length);
-            shortened.map_err(trouble("truncate", &segment.path))?;
+            shortened.map_err(classify_error("truncate", &segment.path))?;
             segment.length = length;
             identified = self.identify(stored);
         }
@@ -281,9 +285,9 @@ impl LogDir {
         let (new, path) = (self.path(IDENTITY_NEW), self.path(IDENTITY));
         let result = self.files().replace(&new, &path, &stored.encode());
         result.map_err(|(step, error)| match step {
-            Step::Create => trouble("create", &new)(error),
-            Step::Write => trouble("write", &new)(error),
-            Step::Rename => trouble("rename", &new)(error),
+            Step::Create => classify_error("create", &new)(error),
+            Step::Write => classify_error("write", &new)(error),
+            Step::Rename => classify_error("rename", &new)(error),
             // A failed sync cannot be retried, even if its cause is a full disk.
             Step::Sync => broken("fdatasync", &new)(error),
             Step::SyncDir => broken("fsync", &self.dir)(error),
@@ -332,7 +336,7 @@ impl LogDir {
     fn rename(&self, from: &Path, to: &Path) -> Result<(), WriteFailure> {
         self.files()
             .rename(from, to)
-            .map_err(trouble("rename", from))
+            .map_err(classify_error("rename", from))
     }
 
     /// Syncs the directory.
@@ -361,12 +365,12 @@ const ZERO_CHUNK: u64 = 16 << 10;
 /// Zero-fills the file ahead of the end of the log.
 fn write_zeros(file: &dyn LogFile, range: Range<u64>) -> io::Result<()> {
     let zeros = [0; ZERO_CHUNK as usize];
-    let mut at = range.start;
-    while at < range.end {
-        let next = (at / ZERO_CHUNK + 1) * ZERO_CHUNK;
+    let mut offset = range.start;
+    while offset < range.end {
+        let next = (offset / ZERO_CHUNK + 1) * ZERO_CHUNK;
         let end = next.min(range.end);
-        write_all(file, &zeros[..(end - at) as usize], at)?;
-        at = end;
+        write_all(file, &zeros[..(end - offset) as usize], offset)?;
+        offset = end;
     }
     Ok(())
 }

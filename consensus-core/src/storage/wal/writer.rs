@@ -6,7 +6,7 @@ use super::{
     layout::{GroupBuffer, NO_DOWNGRADE, SegmentHeader, Stored},
     ledger::Ledger,
     queue::{Queue, SYNC_BYTES},
-    segment::{LogDir, Segment, WriteFailure, broken, trouble},
+    segment::{LogDir, Segment, WriteFailure, broken, classify_error},
 };
 use crate::{
     GroupId, Lsn,
@@ -198,7 +198,7 @@ impl Writer {
     /// Returns its length.
     fn collect(&mut self) -> u64 {
         let state = &mut self.state;
-        let is_shared = self.ledger.lasts().len() > 1;
+        let is_shared = self.ledger.last_lsns().len() > 1;
         let is_crowded = is_shared && self.inbox.backlog() > SYNC_BYTES;
         state.waiting.choose(is_crowded);
         // The header seals the previous write group: it is written only after that group's sync,
@@ -365,7 +365,7 @@ impl Writer {
         let written = segment.write(&group, zeros_end);
         let path = &segment.path;
         if let Err(error) = written {
-            let failure = trouble("write", path)(error);
+            let failure = classify_error("write", path)(error);
             if matches!(failure, WriteFailure::Full) {
                 // Roll back the partial write group. The next write extends the file again.
                 segment
@@ -392,7 +392,8 @@ impl Writer {
         )?;
         self.inbox.synced();
         assert!(group.end > segment.end, "a write group extends its segment");
-        self.ledger.wrote(segment.seed, segment.end..group.end);
+        self.ledger
+            .record_write(segment.seed, segment.end..group.end);
         segment.end = group.end;
         self.sequence += 1;
         self.chain = group.chain;
@@ -409,7 +410,7 @@ impl Writer {
         }
         state.unsealed = Some(self.inbox.now());
         self.inbox.written(state.bytes);
-        for buffer in state.group.spent() {
+        for buffer in state.group.recycle() {
             self.inbox.give_back(buffer);
         }
         for (group, last) in &state.acknowledged {
@@ -483,7 +484,7 @@ impl Writer {
     fn report_length(&mut self) {
         let segment_capacity = match self.state.full {
             true => 0,
-            false => self.log_dir.room(self.ledger.count()),
+            false => self.log_dir.segment_capacity(self.ledger.count()),
         };
         let limit = self.options.reclaim_segments;
         self.state.lacks_space = segment_capacity < 4 * self.ledger.count();
@@ -536,7 +537,7 @@ impl Writer {
             previous_end: self.segment.end,
             sequence: self.sequence,
             chain: self.chain,
-            standings: self.ledger.standings(),
+            positions: self.ledger.positions(),
         }
     }
 

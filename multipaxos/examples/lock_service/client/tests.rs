@@ -29,7 +29,7 @@ async fn queries_evict_no_session() {
             let outcome = query(&client, &Operation::Holder { name }).await.unwrap();
             assert_eq!(outcome, Outcome::Free {});
         }
-        let opened = caller.ask(&Operation::Open { lease: 1 }).await.unwrap();
+        let opened = caller.execute(&Operation::Open { lease: 1 }).await.unwrap();
         assert!(matches!(opened, Outcome::Session { .. }), "{opened:?}");
     })
     .await;

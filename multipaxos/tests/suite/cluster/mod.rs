@@ -33,7 +33,7 @@ pub(crate) fn member(node: u16) -> Member {
 }
 
 /// A chosen entry as reported: its slot and its command, or nothing for a no-op.
-pub(crate) type Told = (u64, Option<String>);
+pub(crate) type CommittedEntry = (u64, Option<String>);
 
 /// Bytes of entries that a message carries.
 pub(crate) fn payload_bytes(message: &Message) -> usize {
@@ -133,9 +133,11 @@ impl Cluster {
     }
 
     /// A leader's view of another node.
-    pub(crate) fn view(&self, leader: u16, of: u16) -> Option<PeerView> {
+    pub(crate) fn view(&self, leader: u16, node: u16) -> Option<PeerView> {
         let view = self.protocol(leader).view()?;
-        view.peers.into_iter().find(|peer| peer.node == NodeId(of))
+        view.peers
+            .into_iter()
+            .find(|peer| peer.node == NodeId(node))
     }
 
     /// A node's warning for its operator.
@@ -152,8 +154,8 @@ impl Cluster {
     }
 
     /// The entries delivered to a node's application, in order.
-    pub(crate) fn told(&self, node: u16) -> Vec<Told> {
-        let mut told = Vec::new();
+    pub(crate) fn committed(&self, node: u16) -> Vec<CommittedEntry> {
+        let mut committed = Vec::new();
         for event in self.events(node) {
             let Event::Committed(run) = event else {
                 continue;
@@ -162,15 +164,18 @@ impl Cluster {
                 let Index(first) = run.first();
                 let command = (run.kind() == EntryKind::Command)
                     .then(|| String::from_utf8_lossy(payload).into_owned());
-                told.push((first + offset as u64, command));
+                committed.push((first + offset as u64, command));
             }
         }
-        told
+        committed
     }
 
     /// The events of all incarnations of a node.
     pub(crate) fn events(&self, node: u16) -> impl Iterator<Item = &Event> {
-        let mine = self.events.iter().filter(move |(at, _)| *at == node);
-        mine.map(|(_, event)| event)
+        let own_events = self
+            .events
+            .iter()
+            .filter(move |(emitter, _)| *emitter == node);
+        own_events.map(|(_, event)| event)
     }
 }

@@ -93,7 +93,7 @@ pub fn accepted(round: u64, node: u16) -> Message {
 }
 
 impl Cluster {
-    pub fn propose_version(&mut self, at: u16, version: u64, value: &str) -> Token {
+    pub fn propose_version(&mut self, node_id: u16, version: u64, value: &str) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
         let request = Request::Propose {
@@ -101,19 +101,19 @@ impl Cluster {
             instance: instance(version),
             value: bytes(value),
         };
-        self.ask(at, request);
+        self.ask(node_id, request);
         token
     }
 
-    pub fn propose(&mut self, at: u16, value: &str) -> Token {
-        self.propose_version(at, 1, value)
+    pub fn propose(&mut self, node_id: u16, value: &str) -> Token {
+        self.propose_version(node_id, 1, value)
     }
 
-    pub fn read(&mut self, at: u16) -> Token {
+    pub fn read(&mut self, node_id: u16) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
         let key = bytes("k");
-        self.ask(at, Request::Read { token, key });
+        self.ask(node_id, Request::Read { token, key });
         token
     }
 
@@ -148,16 +148,16 @@ impl Cluster {
     }
 
     /// Fires the first pending timer of this kind. Returns false if there is none.
-    pub fn fire(&mut self, at: u16, kind: fn(u64) -> Timer) -> bool {
+    pub fn fire(&mut self, node_id: u16, kind: fn(u64) -> Timer) -> bool {
         let pending = (1..100)
             .map(kind)
-            .find(|timer| self[at].timers.contains_key(timer));
-        pending.map(|timer| self.expire(at, timer)).is_some()
+            .find(|timer| self[node_id].timers.contains_key(timer));
+        pending.map(|timer| self.expire(node_id, timer)).is_some()
     }
 
-    /// The event with which node `at` responded to `token`.
-    pub fn told(&self, at: u16, token: Token) -> Option<&Event> {
-        let events = self.events.iter().filter(|(node, _)| *node == at);
+    /// The event with which node `node_id` responded to `token`.
+    pub fn told(&self, node_id: u16, token: Token) -> Option<&Event> {
+        let events = self.events.iter().filter(|(node, _)| *node == node_id);
         events.map(|(_, event)| event).find(|event| match event {
             Event::Chosen { token: t, .. } => *t == Some(token),
             Event::Newest { token: t, .. }
@@ -168,16 +168,16 @@ impl Cluster {
     }
 
     /// The value chosen, as reported to the proposal `token`.
-    pub fn chosen(&self, at: u16, token: Token) -> Option<&[u8]> {
-        match self.told(at, token)? {
+    pub fn chosen(&self, node_id: u16, token: Token) -> Option<&[u8]> {
+        match self.told(node_id, token)? {
             Event::Chosen { value, .. } => Some(value),
             _ => None,
         }
     }
 
     /// Version and value that the read `token` returned.
-    pub fn newest(&self, at: u16, token: Token) -> Option<(u64, &[u8])> {
-        match self.told(at, token)? {
+    pub fn newest(&self, node_id: u16, token: Token) -> Option<(u64, &[u8])> {
+        match self.told(node_id, token)? {
             Event::Newest { version, value, .. } => Some((version.0, value)),
             _ => None,
         }

@@ -92,10 +92,10 @@ pub(crate) struct Group(pub(crate) Vec<Node>);
 
 impl Group {
     /// A group of `voters` nodes that all know node 1 as their leader.
-    pub(crate) fn led(voters: u16) -> Self {
+    pub(crate) fn with_leader(voters: u16) -> Self {
         let start = |node| Node::with(config(node, voters), []);
         let mut group = Self((1..=voters).map(start).collect());
-        group.stand(1);
+        group.campaign(1);
         group.settle(|_, _| {});
         group
     }
@@ -133,7 +133,7 @@ impl Group {
     }
 
     /// `node`'s election timeout passes.
-    pub(crate) fn stand(&mut self, node: u16) {
+    pub(crate) fn campaign(&mut self, node: u16) {
         let timers = [Timer::Quiet, Timer::Election].map(Input::Timer);
         self.node(node).batch(timers);
     }

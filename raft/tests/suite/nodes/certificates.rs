@@ -13,13 +13,13 @@ fn nodes_and_clients_outlive_their_certificates() {
         let (dir, authority) = (group.dir.path(), group.dir.authority());
         let valid = Duration::from_secs(10);
         for name in ["node-1", "node-2", "node-3", "client"] {
-            let file = |ending: &str| dir.join(format!("{name}.{ending}"));
+            let file = |extension: &str| dir.join(format!("{name}.{extension}"));
             authority.renew(&file("pem"), &file("key"), valid).unwrap();
         }
-        let ended = wall_clock() + valid + Duration::from_secs(1);
+        let expired_at = wall_clock() + valid + Duration::from_secs(1);
         // Without the CA key, an operator renews certificates elsewhere and copies them here.
-        let (key, away) = (dir.join("ca.key"), dir.join("away"));
-        fs::rename(&key, &away).unwrap();
+        let (key, moved_key) = (dir.join("ca.key"), dir.join("away"));
+        fs::rename(&key, &moved_key).unwrap();
         let mut nodes = Vec::new();
         for node in 1..=3 {
             let started = group.dir.start::<Raft, _>(NodeId(node), Slots::default());
@@ -27,9 +27,9 @@ fn nodes_and_clients_outlive_their_certificates() {
         }
         let mut session = group.session().await;
         assert_eq!(session.call("a").await.unwrap(), "a");
-        fs::rename(&away, &key).unwrap();
+        fs::rename(&moved_key, &key).unwrap();
         until("the first certificates have expired", || {
-            wall_clock() > ended
+            wall_clock() > expired_at
         })
         .await;
         assert_eq!(session.call("b").await.unwrap(), "b");

@@ -108,22 +108,22 @@ impl Group {
         self.dir.client().unwrap().session(TIMEOUT).await.unwrap()
     }
 
-    /// The paths of a node's files whose names end in `ending`.
-    pub(crate) fn files(&self, id: u16, ending: &str) -> Vec<PathBuf> {
+    /// The paths of a node's files whose names end in `suffix`.
+    pub(crate) fn files(&self, id: u16, suffix: &str) -> Vec<PathBuf> {
         let data = self.dir.data(NodeId(id));
         let mut files = Vec::new();
         for directory in [data.clone(), data.join("snapshots")] {
-            files.extend(ending_with(&directory, ending));
+            files.extend(ending_with(&directory, suffix));
         }
         files
     }
 }
 
-fn ending_with(directory: &Path, ending: &str) -> Vec<PathBuf> {
+fn ending_with(directory: &Path, suffix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().flatten();
     entries
         .map(|entry| entry.path())
-        .filter(|path| path.to_string_lossy().ends_with(ending))
+        .filter(|path| path.to_string_lossy().ends_with(suffix))
         .collect()
 }
 

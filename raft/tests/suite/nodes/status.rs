@@ -48,13 +48,13 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     assert_eq!(ready.epoch, ready.leadership.epoch);
 
     // Subscribe before the leader stops.
-    let place = nodes.iter().position(|node| node.id() != first).unwrap();
-    let mut told = nodes[place].leaderships();
-    let mut before = told.next().await.expect("it runs");
-    let place = nodes.iter().position(|node| node.id() == first).unwrap();
-    nodes.remove(place).shutdown().await.unwrap();
+    let node_index = nodes.iter().position(|node| node.id() != first).unwrap();
+    let mut leaderships = nodes[node_index].leaderships();
+    let mut before = leaderships.next().await.expect("it runs");
+    let node_index = nodes.iter().position(|node| node.id() == first).unwrap();
+    nodes.remove(node_index).shutdown().await.unwrap();
     loop {
-        let next = tokio::time::timeout(TIMEOUT, told.next()).await;
+        let next = tokio::time::timeout(TIMEOUT, leaderships.next()).await;
         let next = next.expect("an election in time").expect("it runs");
         assert!(next.epoch >= before.epoch, "{next:?} after {before:?}");
         before = next;
@@ -67,9 +67,12 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     assert!(now.epoch >= before.epoch);
 
     drop(nodes);
-    let ended = async { while told.next().await.is_some() {} };
-    let ended = tokio::time::timeout(TIMEOUT, ended).await;
-    assert!(ended.is_ok(), "subscribers are notified of the shutdown");
+    let stream_end = async { while leaderships.next().await.is_some() {} };
+    let stream_end = tokio::time::timeout(TIMEOUT, stream_end).await;
+    assert!(
+        stream_end.is_ok(),
+        "subscribers are notified of the shutdown"
+    );
 }
 
 /// The status must never wait for an fsync.
@@ -78,8 +81,8 @@ async fn a_node_whose_disk_hangs_reports_it() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
     let disk = HangingDisk::default();
-    let one = group.start(1, &slots[0]).await.unwrap();
-    let two = group.start(2, &slots[1]).await.unwrap();
+    let first_node = group.start(1, &slots[0]).await.unwrap();
+    let second_node = group.start(2, &slots[1]).await.unwrap();
     let three = group.start_with(3, &slots[2], |settings| {
         settings.files = Arc::new(disk.clone());
     });
@@ -120,7 +123,7 @@ async fn a_node_whose_disk_hangs_reports_it() {
 
     let mut leader = None;
     until("a node leads", || {
-        let mut views = [&one, &two, &three]
+        let mut views = [&first_node, &second_node, &three]
             .into_iter()
             .filter_map(|node| node.status().log);
         leader = views.find(|view| view.role == LogRole::Leader);
@@ -155,21 +158,21 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     // Something must be written for a hung disk to show.
     let written = session.call(vec![b'w'; 100]).await;
     assert!(written.is_ok(), "{written:?}");
-    let leads = |place: usize| {
-        let view = nodes[place].status().log.expect("a log");
+    let is_leader = |node_index: usize| {
+        let view = nodes[node_index].status().log.expect("a log");
         view.role == LogRole::Leader
     };
     until("another leads", || {
-        !leads(hung) && (0..3).any(|place| place != hung && leads(place))
+        !is_leader(hung) && (0..3).any(|node_index| node_index != hung && is_leader(node_index))
     })
     .await;
     for number in 0..10_u8 {
         session.call(vec![number; 100]).await.unwrap();
     }
-    assert!(!leads(hung), "it does not want it back");
+    assert!(!is_leader(hung), "it does not want it back");
     disks[hung].hang(false);
     until("it has caught up", || {
-        let state = |place: usize| slots[place].0.lock().unwrap().clone();
+        let state = |node_index: usize| slots[node_index].0.lock().unwrap().clone();
         state(hung) == state((hung + 1) % 3)
     })
     .await;

@@ -44,7 +44,7 @@ impl Node<Lagging> {
             ..Limits::default()
         };
         let applied = Index::ZERO;
-        let mut node = Self::of(1, Lagging { applied, lag }, limits);
+        let mut node = Self::with_machine(1, Lagging { applied, lag }, limits);
         node.call(0, Bytes::new());
         let proposed = node.proposed();
         node.committed(proposed);
@@ -123,7 +123,7 @@ fn a_restarted_node_serves_a_follower_while_its_state_is_ahead_of_the_commit_ind
         panic!("a checkpoint is due");
     };
     let (applied, lag) = (Index(9), 0);
-    let mut node = Node::of(1, Lagging { applied, lag }, Limits::default());
+    let mut node = Node::with_machine(1, Lagging { applied, lag }, Limits::default());
     let checkpoint = manifest.clone();
     node.report(SnapshotReport::Opened { manifest, chunks });
     let full = node.follower_needs(&checkpoint, 0).expect("it is ordered");

@@ -5,7 +5,7 @@ use super::*;
 impl Node {
     fn become_leader(&mut self, term: u64) {
         let (leader, epoch) = (Some(NodeId(1)), Epoch::of_term(term));
-        self.told(Event::LeaderChanged { leader, epoch });
+        self.deliver(Event::LeaderChanged { leader, epoch });
     }
 
     /// Makes a call at `second`, and appends its proposal, if any, at `index` in `term`.
@@ -29,7 +29,7 @@ impl Node {
             panic!("a write is proposed")
         };
         let (first, epoch) = (Index(index), Epoch::of_term(term));
-        self.told(Event::Appended {
+        self.deliver(Event::Appended {
             token,
             first,
             epoch,

@@ -19,7 +19,7 @@ pub(crate) fn timeout(node: char) -> String {
 }
 
 /// The kinds of the messages sent, and the number of forced writes, while `line` was played.
-pub(crate) fn bill(transcript: &Transcript, line: &str) -> (Vec<&'static str>, usize) {
+pub(crate) fn cost_of(transcript: &Transcript, line: &str) -> (Vec<&'static str>, usize) {
     let (mut within, mut sent, mut forced) = (false, Vec::new(), 0);
     for event in &transcript.happenings {
         match &event.what {

@@ -9,7 +9,7 @@ pub(crate) fn cluster(count: u16, options: &Options) -> Cluster {
     Cluster::new(count, options)
 }
 
-pub(crate) fn each(presumption: Presumption) -> Options {
+pub(crate) fn options_for(presumption: Presumption) -> Options {
     Options {
         presumption,
         ..Options::default()

@@ -22,7 +22,7 @@ pub(super) struct Cluster {
     calls: u64,
     /// The client that makes the next call.
     pub(super) client: ClientId,
-    pub(super) answers: BTreeMap<CallId, (Time, Outcome)>,
+    pub(super) responses: BTreeMap<CallId, (Time, Outcome)>,
 }
 
 impl Cluster {
@@ -52,7 +52,7 @@ impl Cluster {
             world,
             calls: 0,
             client: ClientId(1),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
         };
         cluster.pass(settle);
         cluster
@@ -65,7 +65,7 @@ impl Cluster {
                 panic!("call {id:?} has no result: {response:?}");
             };
             let outcome = Outcome::decode(body).expect("an outcome");
-            self.answers.insert(id, (self.world.now(), outcome));
+            self.responses.insert(id, (self.world.now(), outcome));
         }
     }
 
@@ -97,18 +97,18 @@ impl Cluster {
     }
 
     /// Steps until the call has a response.
-    pub(super) fn answer(&mut self, id: CallId) -> (Time, Outcome) {
+    pub(super) fn await_response(&mut self, id: CallId) -> (Time, Outcome) {
         let limit = self.world.now() + Duration::from_secs(20);
-        while !self.answers.contains_key(&id) {
+        while !self.responses.contains_key(&id) {
             assert!(self.world.now() < limit, "no response in 20 s");
             self.step();
         }
-        self.answers[&id].clone()
+        self.responses[&id].clone()
     }
 
     /// The values that a read has found, once it has its response.
-    pub(super) fn held(&mut self, read: CallId) -> Vec<i64> {
-        let (_, Outcome::Values { items }) = self.answer(read) else {
+    pub(super) fn read_values(&mut self, read: CallId) -> Vec<i64> {
+        let (_, Outcome::Values { items }) = self.await_response(read) else {
             panic!("no values");
         };
         let values = items.iter().map(|item| number(item.value.as_ref()));

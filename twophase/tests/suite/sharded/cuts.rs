@@ -189,23 +189,29 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
     let payment = cluster.call(1, 1, &add(&[(&first, 1), (&second, 1)]));
-    let (responded_at, outcome) = cluster.answer(payment);
+    let (responded_at, outcome) = cluster.await_response(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     assert!(
         responded_at.since(started_at) < DELAY * 30,
         "{:?}",
         responded_at.since(started_at)
     );
-    let (_, Outcome::Cut { cut, shards: 3 }) = cluster.answer(cutting) else {
+    let (_, Outcome::Cut { cut, shards: 3 }) = cluster.await_response(cutting) else {
         panic!("no cut of three shards");
     };
     let page = cluster.call(0, 2, &scan(cut, 2));
-    assert_eq!(cluster.answer(page).1, Outcome::Page { items: Vec::new() });
+    assert_eq!(
+        cluster.await_response(page).1,
+        Outcome::Page { items: Vec::new() }
+    );
 
     let (host, _) = cluster.hosts()[&NodeId(2)];
     cluster.world.crash(host, None);
     let page = cluster.call((host + 1) % 3, 3, &scan(cut, 2));
-    assert!(matches!(cluster.answer(page).1, Outcome::Refused { .. }));
+    assert!(matches!(
+        cluster.await_response(page).1,
+        Outcome::Refused { .. }
+    ));
 }
 
 /// Each shard has one replica, and that of the coordinator dies when the others have voted.
@@ -234,7 +240,7 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
     let payment = cluster.call((host + 1) % 3, 1, &add(&[(&other, 1)]));
-    let (responded_at, outcome) = cluster.answer(payment);
+    let (responded_at, outcome) = cluster.await_response(payment);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     let (waited, timeout) = (responded_at.since(started_at), Limits::default().timeout);
     assert!(timeout / 4 < waited && waited < timeout, "{waited:?}");
@@ -246,7 +252,7 @@ fn a_long_page_is_not_asked_for_again_while_it_may_be_in_flight() {
     let messages = |delay| {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         let cutting = cluster.call(0, 1, &Operation::Cut {});
-        let (_, Outcome::Cut { cut, .. }) = cluster.answer(cutting) else {
+        let (_, Outcome::Cut { cut, .. }) = cluster.await_response(cutting) else {
             panic!("no cut");
         };
         cluster.pass(Duration::from_secs(1));
@@ -256,7 +262,7 @@ fn a_long_page_is_not_asked_for_again_while_it_may_be_in_flight() {
         cluster.world.distance(from, to, delay);
         let before = cluster.world.sent_of("Ask");
         let page = cluster.call(gateway, 2, &scan(cut, 1));
-        cluster.answer(page);
+        cluster.await_response(page);
         cluster.world.sent_of("Ask") - before
     };
     assert_eq!(messages(DELAY * 500), messages(DELAY));

@@ -84,7 +84,7 @@ impl Load {
         self.sequence += 1;
         self.sent += encode(operation).len();
         let call = self.cluster.call(node_index, self.sequence, operation);
-        self.cluster.answer(call).1
+        self.cluster.await_response(call).1
     }
 
     /// Writes each key of these shards once. Calls `check` after each write.

@@ -37,7 +37,7 @@ pub(super) struct Machine {
     pub(super) protocol: Shards,
     effects: Effects<Shards>,
     pub(super) gate: Gate,
-    pub(super) told: MachineOutput,
+    pub(super) output: MachineOutput,
     pub(super) now: Time,
     timers: BTreeMap<Timer, Time>,
     pub(super) disk: Vec<(Lsn, Record)>,
@@ -72,7 +72,7 @@ impl Machine {
             protocol: Shards::recover(config, Boot(boot), disk.iter().cloned())?,
             effects: Effects::new(last),
             gate: Gate::new(last),
-            told: MachineOutput::default(),
+            output: MachineOutput::default(),
             now: Time::ZERO,
             timers: BTreeMap::new(),
             disk,
@@ -86,7 +86,7 @@ impl Machine {
     pub(super) fn input(&mut self, input: Input<Shards>) {
         self.protocol.handle(self.now, input, &mut self.effects);
         self.protocol.flush(self.now, &mut self.effects);
-        self.gate.admit(&mut self.effects, &mut self.told);
+        self.gate.admit(&mut self.effects, &mut self.output);
         let (last, _, records) = self.effects.take_records();
         let first = last.0 + 1 - records.len() as u64;
         for (lsn, record) in (first..).zip(records) {
@@ -116,7 +116,7 @@ impl Machine {
         let is_behind = last > self.gate.durable();
         if is_behind {
             self.unsynced = 0;
-            self.gate.open(last, &mut self.effects, &mut self.told);
+            self.gate.open(last, &mut self.effects, &mut self.output);
             self.input(Input::Durable(last));
         }
         is_behind
@@ -140,8 +140,8 @@ impl Machine {
 
     /// Delivers a message, all of which are for the only machine, or lets the disk catch up, or else the next timer expire.
     pub(super) fn step(&mut self) {
-        if !self.told.messages.is_empty() {
-            let (from, message) = self.told.messages.remove(0);
+        if !self.output.messages.is_empty() {
+            let (from, message) = self.output.messages.remove(0);
             self.input(Input::Receive { from, message });
         } else if !self.sync() {
             self.expire();
@@ -151,7 +151,7 @@ impl Machine {
     /// Steps until an event responds to the query.
     fn until<T>(&mut self, description: &str, extract: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..10_000 {
-            if let Some(value) = mem::take(&mut self.told.events).iter().find_map(&extract) {
+            if let Some(value) = mem::take(&mut self.output.events).iter().find_map(&extract) {
                 return value;
             }
             self.step();
@@ -178,7 +178,7 @@ impl Machine {
 
     /// The records that would survive a crash now.
     pub(super) fn crashed(&self) -> Vec<(Lsn, Record)> {
-        let durable = self.told.released..=self.gate.durable();
+        let durable = self.output.released..=self.gate.durable();
         let records = self.disk.iter();
         let retained = records.filter(|(lsn, _)| durable.contains(lsn));
         retained.cloned().collect()

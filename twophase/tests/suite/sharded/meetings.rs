@@ -42,7 +42,7 @@ fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
     let (mut cluster, [first, second, reader]) = cluster_with_spread_leaders(options);
     let [from, to, _] = keys();
     let payment = cluster.call(first, 1, &add(&[(&from, 10), (&to, 10)]));
-    cluster.answer(payment);
+    cluster.await_response(payment);
     cluster.pass(DELAY * 50);
     cluster
         .world
@@ -51,8 +51,8 @@ fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
     let read = cluster.call(reader, 1, &Operation::Read { keys });
     cluster.pass(DELAY * 5);
     let moved = cluster.call(first, 2, &add(&[(&from, -3), (&to, 3)]));
-    cluster.answer(moved);
-    cluster.held(read)
+    cluster.await_response(moved);
+    cluster.read_values(read)
 }
 
 #[test]
@@ -85,10 +85,10 @@ fn a_read_completes_while_others_write_without_a_pause() {
             )
         })
         .collect();
-    while !cluster.answers.contains_key(&read) {
+    while !cluster.responses.contains_key(&read) {
         assert!(cluster.world.now() < limit, "the read starves");
         for (client, node_index, sequence, call) in &mut writers {
-            if call.is_none_or(|call| cluster.answers.contains_key(&call)) {
+            if call.is_none_or(|call| cluster.responses.contains_key(&call)) {
                 *sequence += 1;
                 cluster.client = *client;
                 let changed = &keys[*sequence as usize % 3];
@@ -97,7 +97,7 @@ fn a_read_completes_while_others_write_without_a_pause() {
         }
         cluster.step();
     }
-    assert_eq!(cluster.held(read).len(), 3);
+    assert_eq!(cluster.read_values(read).len(), 3);
 }
 
 #[test]
@@ -113,14 +113,17 @@ fn a_value_that_no_client_could_read_is_rejected() {
     let largest_value = vec![b'x'; (7 << 20) - 64];
     let written = cluster.call(0, 1, &append(largest_value.into()));
     assert!(matches!(
-        cluster.answer(written).1,
+        cluster.await_response(written).1,
         Outcome::Committed { .. }
     ));
     let rejected = cluster.call(0, 2, &append("y".into()));
     let reason = refusal::TOO_LARGE.into();
-    assert_eq!(cluster.answer(rejected).1, Outcome::Refused { reason });
+    assert_eq!(
+        cluster.await_response(rejected).1,
+        Outcome::Refused { reason }
+    );
     let read = cluster.call(1, 3, &Operation::Read { keys: vec![key] });
-    let (_, Outcome::Values { items }) = cluster.answer(read) else {
+    let (_, Outcome::Values { items }) = cluster.await_response(read) else {
         panic!("it can be read");
     };
     assert_eq!(
@@ -144,13 +147,13 @@ fn a_read_that_no_message_has_room_for_is_rejected() {
     for (sequence, key) in (1..).zip(&keys) {
         let steps = vec![put(key, 100_000)];
         let written = cluster.call(0, sequence, &Operation::Transact { steps });
-        let (_, outcome) = cluster.answer(written);
+        let (_, outcome) = cluster.await_response(written);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     }
     let mut read = |count: usize| {
         let keys = keys[..count].to_vec();
         let read = cluster.call(1, 20, &Operation::Read { keys });
-        cluster.answer(read).1
+        cluster.await_response(read).1
     };
     assert!(matches!(read(9), Outcome::Values { .. }));
     let reason = refusal::TOO_LONG.into();
@@ -158,7 +161,10 @@ fn a_read_that_no_message_has_room_for_is_rejected() {
     let steps = vec![put(&keys[0], 950_000)];
     let written = cluster.call(0, 21, &Operation::Transact { steps });
     let reason = refusal::TOO_LARGE.into();
-    assert_eq!(cluster.answer(written).1, Outcome::Refused { reason });
+    assert_eq!(
+        cluster.await_response(written).1,
+        Outcome::Refused { reason }
+    );
 }
 
 /// The machine's metrics and `/readyz` then show that part of the store is unavailable.
@@ -187,7 +193,7 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
         cluster_with_spread_leaders(&ShardOptions::default());
     let [from, to, _] = keys();
     let payment = cluster.call(first, 1, &add(&[(&from, 1), (&to, 2)]));
-    cluster.answer(payment);
+    cluster.await_response(payment);
     for node_index in [first, second] {
         cluster
             .world
@@ -198,7 +204,7 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     }
     let keys = vec![from, to];
     let read = cluster.call(reader, 1, &Operation::Read { keys });
-    assert_eq!(cluster.held(read), [1, 2]);
+    assert_eq!(cluster.read_values(read), [1, 2]);
 }
 
 /// The client's machine retransmits before the first response can arrive.
@@ -215,12 +221,12 @@ fn a_write_without_a_session_is_executed_once_over_a_long_link() {
     cluster.client = ClientId(0);
     for total in [10, 20] {
         let added = cluster.call(caller, 1, &add(&[(&key, 10)]));
-        let (_, outcome) = cluster.answer(added);
+        let (_, outcome) = cluster.await_response(added);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         cluster.pass(Duration::from_secs(2));
         let keys = vec![key.clone()];
         let read = cluster.call(first, 1, &Operation::Read { keys });
-        assert_eq!(cluster.held(read), [total]);
+        assert_eq!(cluster.read_values(read), [total]);
     }
 }
 
@@ -239,7 +245,7 @@ fn transact_around_a_cut(cuts: &[(usize, usize)]) {
     let latency_of = |cluster: &mut Cluster, node_index, sequence| {
         let started_at = cluster.world.now();
         let call = cluster.call(node_index, sequence, &operation);
-        let (ended_at, outcome) = cluster.answer(call);
+        let (ended_at, outcome) = cluster.await_response(call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
         ended_at.since(started_at)
     };
@@ -290,7 +296,7 @@ fn write_skew(options: &ShardOptions) -> usize {
     // A key that was never written has the version that a read returns.
     let keys = vec![key.clone(), other.clone()];
     let read = cluster.call(third, 1, &Operation::Read { keys });
-    let (_, Outcome::Values { items }) = cluster.answer(read) else {
+    let (_, Outcome::Values { items }) = cluster.await_response(read) else {
         panic!("no values");
     };
     let mut coordinated = (0..)
@@ -326,7 +332,7 @@ fn write_skew(options: &ShardOptions) -> usize {
         cluster.pass(DELAY * 3);
         call
     });
-    let outcomes = calls.map(|call| cluster.answer(call).1);
+    let outcomes = calls.map(|call| cluster.await_response(call).1);
     let committed = |outcome: &&Outcome| matches!(outcome, Outcome::Committed { .. });
     outcomes.iter().filter(committed).count()
 }
@@ -376,7 +382,7 @@ fn transactions_in_opposite_orders_commit_under_every_lock_policy() {
         cluster.client = ClientId(2);
         let backward = cluster.call(second, 1, &add(&[(&other, 1), (&one, 1)]));
         for call in [forward, backward] {
-            let (_, outcome) = cluster.answer(call);
+            let (_, outcome) = cluster.await_response(call);
             assert!(
                 matches!(outcome, Outcome::Committed { .. }),
                 "{policy:?}: {outcome:?}"

@@ -39,13 +39,13 @@ fn play(seed: u64, adjust: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
 const SEEDS: Range<u64> = 0..100;
 /// Regression seeds in which a machine waited forever, because it queried only the shard's previous
 /// host.
-const FOUND: [u64; 4] = [1093, 1233, 2586, 2916];
+const REGRESSION_SEEDS: [u64; 4] = [1093, 1233, 2586, 2916];
 
 fn seeds() -> Range<u64> {
-    let Ok(named) = std::env::var("SHARDED_SEEDS") else {
+    let Ok(requested) = std::env::var("SHARDED_SEEDS") else {
         return SEEDS;
     };
-    let (first, end) = named.split_once("..").unwrap_or(("0", &named));
+    let (first, end) = requested.split_once("..").unwrap_or(("0", &requested));
     let number = |text: &str| text.parse().expect("a number");
     number(first)..number(end)
 }
@@ -55,7 +55,7 @@ fn seeds() -> Range<u64> {
 #[test]
 fn every_seed_is_strictly_serializable() {
     let mut sum = sim::Outcome::default();
-    for seed in seeds().chain(FOUND) {
+    for seed in seeds().chain(REGRESSION_SEEDS) {
         let outcome = play(seed, &|_| {});
         let violation = &outcome.violation;
         assert!(
@@ -107,7 +107,7 @@ fn machines_may_be_readmitted_under_faults() {
     };
     // Each takes as long as several others.
     let seeds = Some(seeds())
-        .filter(|named| *named != SEEDS)
+        .filter(|requested| *requested != SEEDS)
         .unwrap_or(0..20);
     sim::simulate_seeds(seeds, options);
     // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
@@ -129,25 +129,25 @@ fn dies_after(
     let read = Operation::Read {
         keys: keys.to_vec(),
     };
-    let paid = cluster.call(
+    let payment = cluster.call(
         0,
         1,
         &add(&[(&keys[0], 10), (&keys[1], 10), (&keys[2], 10)]),
     );
-    cluster.answer(paid);
+    cluster.await_response(payment);
     cluster.pass(Duration::from_millis(200));
     let transfer = add(&[(&keys[0], -3), (&keys[1], 2), (&keys[2], 1)]);
-    let began = cluster.world.now();
+    let started_at = cluster.world.now();
     let mut moved = cluster.call(0, 2, &transfer);
     for _ in 0..steps {
         cluster.step();
     }
-    if cluster.world.now().since(began) > DELAY * 15 {
+    if cluster.world.now().since(started_at) > DELAY * 15 {
         return None;
     }
     let died = cluster.world.now();
     cluster.world.crash(victim, Some(keep));
-    if victim == 0 && !cluster.answers.contains_key(&moved) {
+    if victim == 0 && !cluster.responses.contains_key(&moved) {
         // The machine that the client called has crashed, so the client retries on another.
         moved = cluster.call(1, 2, &transfer);
     }
@@ -177,15 +177,19 @@ fn dies_after(
         cluster.step();
     }
     let free = cluster.world.now();
-    let (_, outcome) = cluster.answer(moved);
+    let (_, outcome) = cluster.await_response(moved);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     if let Some(early) = early {
-        let found = cluster.held(early);
-        let is_whole = found == [10, 10, 10] || found == [7, 12, 11];
-        assert!(is_whole, "half a transfer was read: {found:?}");
+        let balances = cluster.read_values(early);
+        let is_whole = balances == [10, 10, 10] || balances == [7, 12, 11];
+        assert!(is_whole, "half a transfer was read: {balances:?}");
     }
-    let found = cluster.call(survivor, 4, &read);
-    assert_eq!(cluster.held(found), [7, 12, 11], "moved once, and whole");
+    let read_call = cluster.call(survivor, 4, &read);
+    assert_eq!(
+        cluster.read_values(read_call),
+        [7, 12, 11],
+        "moved once, and whole"
+    );
     let elected = elected.unwrap_or(died);
     Some((elected.since(died), free.since(elected)))
 }
@@ -221,7 +225,7 @@ fn any_machine_may_die_at_any_step() {
 #[test]
 fn a_long_write_is_delayed_by_a_crash_no_more_than_a_short_one() {
     let [key, ..] = keys();
-    let took = |bytes| {
+    let latency_of = |bytes| {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         let (host, _) = cluster.hosts()[&NodeId(1)];
         cluster.world.crash(host, None);
@@ -229,13 +233,13 @@ fn a_long_write_is_delayed_by_a_crash_no_more_than_a_short_one() {
             key: key.clone(),
             value: vec![7; bytes].into(),
         }];
-        let began = cluster.world.now();
+        let started_at = cluster.world.now();
         let call = cluster.call((host + 1) % 3, 1, &Operation::Transact { steps });
-        let (answered, outcome) = cluster.answer(call);
+        let (responded_at, outcome) = cluster.await_response(call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-        answered.since(began)
+        responded_at.since(started_at)
     };
-    let (short, long) = (took(1), took(400_000));
+    let (short, long) = (latency_of(1), latency_of(400_000));
     assert!(long <= short + DELAY * 10, "{long:?}, and not {short:?}");
 }
 
@@ -247,10 +251,11 @@ mod planted {
     /// How many seeds a planted bug survives at most.
     const SEEDS: u64 = 100;
 
-    fn is_found(name: &str, plant: &dyn Fn(&mut ShardOptions)) {
-        let found = (0..SEEDS).find_map(|seed| Some((seed, play(seed, plant).violation?.property)));
-        println!("{name}: {found:?}");
-        assert!(found.is_some(), "{name} survived {SEEDS} seeds");
+    fn assert_bug_found(name: &str, plant: &dyn Fn(&mut ShardOptions)) {
+        let violation =
+            (0..SEEDS).find_map(|seed| Some((seed, play(seed, plant).violation?.property)));
+        println!("{name}: {violation:?}");
+        assert!(violation.is_some(), "{name} survived {SEEDS} seeds");
     }
 
     /// A read right after the election finds half a transfer.
@@ -269,7 +274,7 @@ mod planted {
 
     #[test]
     fn a_leader_without_proof_is_found() {
-        is_found("no proof", &|options| {
+        assert_bug_found("no proof", &|options| {
             options.fault = Some(PlantedBug::UnprovenLeader);
             // The bug shows only while a deposed host keeps running, which this makes common.
             options.group = raft::Options {
@@ -282,7 +287,7 @@ mod planted {
     /// The commit is sent before the first shard's log has it, so that shard's next leader aborts.
     #[test]
     fn a_lost_decision_is_found() {
-        is_found("decision", &|options| {
+        assert_bug_found("decision", &|options| {
             options.commit.fault = Some(twophase::PlantedBug::CommitBeforeDisk)
         });
     }

@@ -34,18 +34,18 @@ fn idle(prepare: Option<fn(&mut Shards)>) -> Idle {
 
 #[test]
 fn idle_shards_cost_next_to_nothing() {
-    let (awake, resting) = (idle(None), idle(Some(|machine| machine.may_rest(10))));
-    println!("in ten minutes awake {awake:?}, resting {resting:?}");
+    let (awake, quiescent) = (idle(None), idle(Some(|machine| machine.may_rest(10))));
+    println!("in ten minutes awake {awake:?}, resting {quiescent:?}");
     assert!(
         awake.messages > 120_000 && awake.records > 1_200,
         "{awake:?}"
     );
     assert!(
-        resting.messages <= 300 && resting.timers <= 300,
-        "{resting:?}"
+        quiescent.messages <= 300 && quiescent.timers <= 300,
+        "{quiescent:?}"
     );
-    let others = (resting.records, resting.leader_changes);
-    assert_eq!(others, (0, 0), "{resting:?}");
+    let others = (quiescent.records, quiescent.leader_changes);
+    assert_eq!(others, (0, 0), "{quiescent:?}");
 }
 
 #[test]
@@ -71,20 +71,21 @@ fn quiescent_shards_are_strictly_serializable() {
 fn quiescent_shards_serve_although_a_machine_is_lost() {
     for victim in 0..3 {
         let options = ShardOptions::default();
-        let rests: fn(&mut Shards) = |machine| machine.may_rest(2);
-        let mut cluster = Cluster::prepared(1, options, Duration::from_secs(10), Some(rests));
+        let allow_quiescence: fn(&mut Shards) = |machine| machine.may_rest(2);
+        let mut cluster =
+            Cluster::prepared(1, options, Duration::from_secs(10), Some(allow_quiescence));
         let before = cluster.world.counts();
         cluster.pass(Duration::from_secs(10));
         assert_eq!(cluster.world.counts().since(before).messages, 0);
         cluster.world.crash(victim, None);
         let keys = keys();
         let changes = keys.each_ref().map(|key| (key, 1));
-        let began = cluster.world.now();
+        let started_at = cluster.world.now();
         let call = cluster.call((victim + 1) % 3, 1, &add(&changes));
-        let (answered, outcome) = cluster.answer(call);
+        let (responded_at, outcome) = cluster.await_response(call);
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-        let took = answered.since(began);
-        assert!(took < Duration::from_secs(3), "{took:?}");
+        let elapsed = responded_at.since(started_at);
+        assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
     }
 }
 
@@ -93,18 +94,18 @@ fn quiescent_shards_serve_although_a_machine_is_lost() {
 fn a_machine_that_is_asked_hands_its_shards_over() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
     let hosts = cluster.hosts();
-    let place = hosts[&NodeId(1)].0;
-    let handed = Input::Request(Request::HandOver);
+    let node_index = hosts[&NodeId(1)].0;
+    let hand_over = Input::Request(Request::HandOver);
     cluster
         .world
-        .input(place, handed)
+        .input(node_index, hand_over)
         .expect("every property holds");
     // An election timeout is many times longer.
     cluster.pass(DELAY * 30);
     let hosts = cluster.hosts();
     assert!(
-        hosts.len() == 3 && hosts.values().all(|(host, _)| *host != place),
-        "{place} has asked: {hosts:?}"
+        hosts.len() == 3 && hosts.values().all(|(host, _)| *host != node_index),
+        "{node_index} has asked: {hosts:?}"
     );
 }
 
@@ -114,17 +115,22 @@ fn no_shard_is_handed_to_a_machine_that_is_down() {
     for down in [1, 2] {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         cluster.world.crash(down, None);
-        for place in [0, 3 - down] {
+        for node_index in [0, 3 - down] {
             // Wait until the leaders know that the machine is down.
             cluster.pass(Duration::from_secs(5));
-            let handed = Input::Request(Request::HandOver);
+            let hand_over = Input::Request(Request::HandOver);
             let world = &mut cluster.world;
-            world.input(place, handed).expect("every property holds");
+            world
+                .input(node_index, hand_over)
+                .expect("every property holds");
             cluster.pass(DELAY * 30);
             let hosts = cluster.hosts();
             assert!(
-                hosts.len() == 3 && hosts.values().all(|(host, _)| *host == 3 - down - place),
-                "{down} is down and {place} has asked: {hosts:?}"
+                hosts.len() == 3
+                    && hosts
+                        .values()
+                        .all(|(host, _)| *host == 3 - down - node_index),
+                "{down} is down and {node_index} has asked: {hosts:?}"
             );
         }
     }
@@ -134,10 +140,12 @@ fn no_shard_is_handed_to_a_machine_that_is_down() {
 #[test]
 fn machines_that_stop_in_turn_leave_no_machine_with_all_shards() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-    for place in 0..3 {
-        let handed = Input::Request(Request::HandOver);
+    for node_index in 0..3 {
+        let hand_over = Input::Request(Request::HandOver);
         let world = &mut cluster.world;
-        world.input(place, handed).expect("every property holds");
+        world
+            .input(node_index, hand_over)
+            .expect("every property holds");
         cluster.pass(DELAY * 30);
     }
     let hosts = cluster.hosts();
@@ -149,18 +157,21 @@ fn machines_that_stop_in_turn_leave_no_machine_with_all_shards() {
 fn a_stop_waits_until_the_shards_are_handed_over() {
     let mut service = StoreService::new(3, Limits::default(), Boot(1));
     let mut out = Outbox::<Shards>::default();
-    let mut ask = |service: &mut StoreService, id, event: Option<Event>| {
+    let mut request_transfer = |service: &mut StoreService, id, event: Option<Event>| {
         service.manage(Time::ZERO, CallId(id), Manage::Transfer(None), &mut out);
         if let Some(event) = event {
             service.event(Time::ZERO, event, &mut out);
         }
         let requests = std::mem::take(&mut out.requests);
-        let asked = requests.contains(&Request::HandOver);
-        (asked, std::mem::take(&mut out.answers))
+        let was_requested = requests.contains(&Request::HandOver);
+        (was_requested, std::mem::take(&mut out.answers))
     };
     let rejected = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
-    let nothing = ask(&mut service, 1, None);
-    assert_eq!(nothing, (false, rejected(1, Refusal::NotLeader(None))));
+    let without_shards = request_transfer(&mut service, 1, None);
+    assert_eq!(
+        without_shards,
+        (false, rejected(1, Refusal::NotLeader(None)))
+    );
     let hosting = Event::Hosting {
         shard: NodeId(2),
         run: Some(Boot(1)),
@@ -170,8 +181,8 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
     let mut body = Vec::new();
     NodeId(3).put(&mut body);
     let done = vec![(CallId(2), Answer::Done(Bytes::from(body)))];
-    let handed = ask(&mut service, 2, Some(Event::HandedOver { leader }));
-    assert_eq!(handed, (true, done));
-    let failed = ask(&mut service, 3, Some(Event::HandedOver { leader: None }));
+    let hand_over = request_transfer(&mut service, 2, Some(Event::HandedOver { leader }));
+    assert_eq!(hand_over, (true, done));
+    let failed = request_transfer(&mut service, 3, Some(Event::HandedOver { leader: None }));
     assert_eq!(failed, (true, rejected(3, Refusal::TransferFailed)));
 }

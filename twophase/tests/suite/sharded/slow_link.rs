@@ -79,7 +79,7 @@ impl Network {
         for from in nodes {
             let machine = self.machines.get_mut(&from).expect("it runs");
             while machine.sync() {}
-            for (to, message) in std::mem::take(&mut machine.told.messages) {
+            for (to, message) in std::mem::take(&mut machine.output.messages) {
                 self.send(from, to, message);
             }
         }
@@ -115,10 +115,14 @@ impl Network {
     /// Has the shard write a state of `bytes` bytes, wherever it is hosted.
     fn write(&mut self, bytes: usize) {
         let hosted = self.machines.values_mut().find_map(|machine| {
-            let runs = machine.told.events.iter().filter_map(|event| match event {
-                Event::Hosting { run, .. } => Some(*run),
-                _ => None,
-            });
+            let runs = machine
+                .output
+                .events
+                .iter()
+                .filter_map(|event| match event {
+                    Event::Hosting { run, .. } => Some(*run),
+                    _ => None,
+                });
             Some((runs.last()??, machine))
         });
         let (run, machine) = hosted.expect("one hosts");

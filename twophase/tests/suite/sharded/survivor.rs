@@ -20,7 +20,7 @@ fn commit(cluster: &mut Cluster, sequence: u64, writes: &[(&Bytes, &'static str)
     });
     let steps = steps.collect();
     let call = cluster.call(0, sequence, &Operation::Transact { steps });
-    let (_, outcome) = cluster.answer(call);
+    let (_, outcome) = cluster.await_response(call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
 }
 

@@ -15,14 +15,14 @@ use crate::{
 async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_messages() {
     let options = Options {
         events_waiting: 1,
-        ..apart()
+        ..separate_task_options()
     };
     let (parts, disk, sent) = parts(Vec::new(), options);
-    let door = Arc::clone(&parts.protocol);
+    let blocker = Arc::clone(&parts.protocol);
     let bench = run((parts, disk, sent));
     let reply = call(&bench.node, "a");
-    until("the disk has it", || bench.disk.taken() > 0).await;
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+    until("the disk has it", || bench.disk.record_count() > 0).await;
+    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked = call(&bench.node, "block");
     until("it is called", || bench.node.counts().calls >= 2).await;
     // More than the 4 KiB that may wait with one event.
@@ -30,7 +30,7 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
         receive(bench.node.inbox(), Message::Store { number: 7 }).await;
         settle().await;
     }
-    let last = bench.disk.taken();
+    let last = bench.disk.record_count();
     bench.completion.durable(GroupId(0), Lsn(last as u64));
     let number = 1 << 48 | 1 << 32 | 1;
     receive(bench.node.inbox(), Message::Stored { number }).await;
@@ -40,13 +40,16 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
     receive(bench.node.inbox(), Message::Store { number: 8 }).await;
     receive(bench.node.inbox(), Message::Stored { number: 8 }).await;
     settle().await;
-    assert_eq!(bench.disk.taken(), last, "log messages wait");
+    assert_eq!(bench.disk.record_count(), last, "log messages wait");
     let received = bench.node.counts().since(&before).messages_received;
     assert_eq!(received, 1, "control messages flow");
     drop(closed);
     assert_eq!(blocked.await, Answer::Done(body("block")));
     assert_eq!(reply.await, Answer::Done(body("a")));
-    until("the log makes progress", || bench.disk.taken() > last).await;
+    until("the log makes progress", || {
+        bench.disk.record_count() > last
+    })
+    .await;
 }
 
 /// Otherwise a leader that needs this node would get no response until the whole batch is applied.
@@ -58,20 +61,20 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
 async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch() {
     let options = Options {
         events_waiting: 2,
-        ..apart()
+        ..separate_task_options()
     };
     let (parts, disk, sent) = parts(Vec::new(), options);
-    let door = Arc::clone(&parts.protocol);
+    let blocker = Arc::clone(&parts.protocol);
     let bench = run((parts, disk, sent));
     let (first, second) = (call(&bench.node, "a"), call(&bench.node, "wait"));
-    until("the disk has both", || bench.disk.taken() >= 2).await;
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+    until("the disk has both", || bench.disk.record_count() >= 2).await;
+    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     // The two events together exceed the byte limit, but one alone does not.
     while bench.node.counts().record_bytes <= 9 << 10 {
         receive(bench.node.inbox(), Message::Store { number: 7 }).await;
         settle().await;
     }
-    let last = bench.disk.taken();
+    let last = bench.disk.record_count();
     bench.completion.durable(GroupId(0), Lsn(last as u64));
     for call in 1..=2 {
         let number = 1 << 48 | 1 << 32 | call;
@@ -79,7 +82,10 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
     }
     settle().await;
     receive(bench.node.inbox(), Message::Store { number: 8 }).await;
-    until("the log makes progress", || bench.disk.taken() > last).await;
+    until("the log makes progress", || {
+        bench.disk.record_count() > last
+    })
+    .await;
     drop(closed);
     assert_eq!(first.await, Answer::Done(body("a")));
     assert_eq!(second.await, Answer::Done(body("wait")));
@@ -98,14 +104,14 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
         .max_blocking_threads(2)
         .build();
     runtime.expect("starts").block_on(async {
-        let bench = bench(apart());
+        let bench = bench(separate_task_options());
         let reply = call(&bench.node, "a");
-        until("the disk has it", || bench.disk.taken() > 0).await;
-        let door = Door::default();
-        let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+        until("the disk has it", || bench.disk.record_count() > 0).await;
+        let blocker = Blocker::default();
+        let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
         let mut hanging = Vec::new();
         for _ in 0..2 {
-            let node = cluster::<Toy>(1, &door, &apart())
+            let node = cluster::<Toy>(1, &blocker, &separate_task_options())
                 .expect("starts")
                 .remove(0);
             let open = call(&node, "block");
@@ -127,8 +133,8 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
             assert!(since.elapsed() < Duration::from_secs(60), "it waits");
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        let ended = stopped.await.expect("no panic");
-        ended.expect("its own service does not hang");
+        let result = stopped.await.expect("no panic");
+        result.expect("its own service does not hang");
         assert_eq!(reply.await, Answer::Unknown);
         drop(closed);
     });
@@ -141,22 +147,22 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
 )]
 async fn one_of_many_services_hangs_and_another_responds() {
     let (awake, busy) = (AwakeGroups::default(), Answer::Refused(Refusal::Busy));
-    let [(hanging, door), (healthy, _)] = [(); 2].map(|()| {
-        let (parts, ..) = parts(Vec::new(), apart());
-        let door = Arc::clone(&parts.protocol);
+    let [(hanging, blocker), (healthy, _)] = [(); 2].map(|()| {
+        let (parts, ..) = parts(Vec::new(), separate_task_options());
+        let blocker = Arc::clone(&parts.protocol);
         let service = Toy::service(&parts.protocol, &parts.members, parts.node, parts.boot);
         let context = Context {
             among: Some(&awake),
             ..Context::default()
         };
         let node = start_on(parts, Box::new(service), None, &context);
-        (node.expect("starts"), door)
+        (node.expect("starts"), blocker)
     });
     for _ in 0..100 {
         assert_eq!(call(&hanging, "busy").await, busy);
         assert_eq!(call(&healthy, "busy").await, busy);
     }
-    let closed = door.lock().unwrap_or_else(PoisonError::into_inner);
+    let closed = blocker.lock().unwrap_or_else(PoisonError::into_inner);
     let blocked = call(&hanging, "block");
     for _ in 0..100 {
         let reply = tokio::spawn(call(&healthy, "busy"));

@@ -5,36 +5,36 @@ use super::*;
 /// The response to the first attempt was late or lost.
 #[test]
 fn a_repeated_compare_and_set_finds_its_own_write() {
-    let mut s = story(1);
-    s.chosen(None, 1, &of(2, 1, None));
+    let mut s = fixture(1);
+    s.chosen(None, 1, &rival_proposal(2, 1, None));
     s.call(&compare_and_set(1, "x"));
-    let (_, _, mine) = s.proposal();
+    let (_, _, own_value) = s.proposal();
     // The value was chosen, but the node crashed before responding.
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&compare_and_set(1, "x"));
     let read = s.read();
-    s.found(read, 2, &mine);
+    s.complete_read(read, 2, &own_value);
     assert_eq!(s.outcome(), written(2));
     // A different value with the same identity is a different call.
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&compare_and_set(1, "y"));
     let read = s.read();
-    s.found(read, 2, &mine);
+    s.complete_read(read, 2, &own_value);
     assert_eq!(s.outcome(), mismatch(2));
 }
 
 /// The client has retried on another node meanwhile, as `cargo xtask kv` does.
 #[test]
 fn a_repeated_put_finds_its_own_write() {
-    let before = of(2, 1, None);
-    let mut s = story(1);
+    let before = rival_proposal(2, 1, None);
+    let mut s = fixture(1);
     s.chosen(None, 1, &before);
     s.call(&put("x"));
-    let (_, _, mine) = s.proposal();
+    let (_, _, own_value) = s.proposal();
     for is_known in [false, true] {
-        let mut s = story(1);
+        let mut s = fixture(1);
         if is_known {
-            s.chosen(None, 2, &mine);
+            s.chosen(None, 2, &own_value);
         }
         s.call(&put("x"));
         if !is_known {
@@ -42,7 +42,7 @@ fn a_repeated_put_finds_its_own_write() {
             s.superseded(token, version, false);
         }
         let read = s.read();
-        s.found(read, 2, &mine);
+        s.complete_read(read, 2, &own_value);
         assert_eq!(s.outcome(), written(2));
         s.call(&put("y"));
         assert_eq!(s.proposal().1, 3, "the next call is another");
@@ -52,23 +52,23 @@ fn a_repeated_put_finds_its_own_write() {
 /// Clients without sessions may use the same identity for all their calls.
 #[test]
 fn a_put_with_the_name_of_an_earlier_one_is_written() {
-    let mut s = story(1);
-    s.chosen(None, 1, &of(2, 1, None));
+    let mut s = fixture(1);
+    s.chosen(None, 1, &rival_proposal(2, 1, None));
     s.call(&put("x"));
     let (token, _, first) = s.proposal();
     s.chosen(Some(token), 2, &first);
     assert_eq!(s.outcome(), written(2));
-    let later = of(3, 3, Some(&first));
+    let newer_value = rival_proposal(3, 3, Some(&first));
 
     // This node has not learned the later value.
     s.calls = 0;
     s.call(&put("x"));
     let read = s.read();
-    s.found(read, 3, &later);
+    s.complete_read(read, 3, &newer_value);
     assert_eq!(s.proposal().1, 4);
 
-    let mut s = story(1);
-    s.chosen(None, 3, &later);
+    let mut s = fixture(1);
+    s.chosen(None, 3, &newer_value);
     s.call(&put("z"));
     let (token, version, _) = s.proposal();
     assert_eq!(version, 4);
@@ -80,39 +80,39 @@ fn a_put_with_the_name_of_an_earlier_one_is_written() {
 /// The calls ahead of it in the queue had to wait for a quorum.
 #[test]
 fn a_put_that_was_never_proposed_may_be_repeated() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&Operation::Get { key: KEY });
     let read = s.read();
     let id = s.call(&put("x"));
     s.now = s.now + Duration::from_secs(60);
-    s.found(read, 1, &of(2, 1, None));
+    s.complete_read(read, 1, &rival_proposal(2, 1, None));
     s.out.answers.remove(0);
-    assert_eq!(s.answer(), (id, Answer::Refused(Refusal::Busy)));
+    assert_eq!(s.take_response(), (id, Answer::Refused(Refusal::Busy)));
 }
 
 /// The put's node was partitioned, and its client wrote a newer value through another node.
 #[test]
 fn a_put_that_was_held_up_overwrites_nothing_newer() {
-    let mut s = story(1);
-    s.chosen(None, 1, &of(2, 1, None));
+    let mut s = fixture(1);
+    s.chosen(None, 1, &rival_proposal(2, 1, None));
     s.call(&put("old"));
     let (token, ..) = s.proposal();
     let next = s.call(&Operation::Get { key: KEY });
     s.now = s.now + Duration::from_secs(60);
     s.superseded(token, 2, true);
     let read = s.read();
-    let newer = of(2, 3, Some(&of(2, 2, None)));
-    s.found(read, 3, &newer);
-    assert_eq!(s.answer().1, Answer::Unknown);
+    let newer = rival_proposal(2, 3, Some(&rival_proposal(2, 2, None)));
+    s.complete_read(read, 3, &newer);
+    assert_eq!(s.take_response().1, Answer::Unknown);
     let read = s.read();
-    s.found(read, 3, &newer);
-    assert_eq!(s.answer().0, next);
+    s.complete_read(read, 3, &newer);
+    assert_eq!(s.take_response().0, next);
 }
 
 /// A peer that lags may report version 1 as chosen long after it was overwritten.
 #[test]
 fn a_put_on_an_unknown_key_is_not_completed_by_an_old_equal_write() {
-    let mut s = story(1);
+    let mut s = fixture(1);
     s.call(&put("x"));
     let (token, ..) = s.proposal();
     let identity = Identity {
@@ -122,6 +122,6 @@ fn a_put_on_an_unknown_key_is_not_completed_by_an_old_equal_write() {
     let old = Envelope::after(Version::ZERO, None, NodeId(2), identity, "x".into(), 8).to_bytes();
     s.chosen(Some(token), 1, &old);
     let read = s.read();
-    s.found(read, 2, &of(3, 2, Some(&old)));
+    s.complete_read(read, 2, &rival_proposal(3, 2, Some(&old)));
     assert_eq!(s.proposal().1, 3);
 }

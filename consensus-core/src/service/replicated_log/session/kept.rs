@@ -40,7 +40,7 @@ impl Results {
     /// Evicted results are removed from the buffer in batches of at most this many.
     const FORGOTTEN_MAX: u32 = 16;
     /// The placeholder sequence of a result that was evicted early. No call has this sequence.
-    pub(super) const GONE: Sequence = Sequence(0);
+    pub(super) const EVICTED: Sequence = Sequence(0);
 
     pub(super) const fn new() -> Self {
         Self {
@@ -118,17 +118,17 @@ impl Results {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Sequence, Range<usize>)> + '_ {
         let mut next = (self.before, self.start);
-        let held = core::iter::from_fn(move || {
+        let stored = core::iter::from_fn(move || {
             let (sequence, result) = self.at(next.1, next.0)?;
             next = (sequence, result.end);
             Some((sequence, result))
         });
-        held.skip(self.forgotten as usize)
+        stored.skip(self.forgotten as usize)
     }
 
-    pub(super) fn find(&self, wanted: Sequence) -> Option<&[u8]> {
-        let is_it = |known| known == wanted && known != Self::GONE;
-        let (_, result) = self.iter().find(|(known, _)| is_it(*known))?;
+    pub(super) fn find(&self, target: Sequence) -> Option<&[u8]> {
+        let is_it = |sequence| sequence == target && sequence != Self::EVICTED;
+        let (_, result) = self.iter().find(|(sequence, _)| is_it(*sequence))?;
         Some(&self.bytes[result])
     }
 }

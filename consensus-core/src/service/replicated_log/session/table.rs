@@ -72,20 +72,20 @@ impl Table {
     /// The partition for `hash`. Uses the middle bits, because the hash table within a partition
     /// uses the lowest and the highest.
     #[inline]
-    fn place(&self, hash: u64) -> usize {
+    fn part_index(&self, hash: u64) -> usize {
         (hash >> 16) as usize & self.parts.len().wrapping_sub(1)
     }
 
     #[inline]
     fn part_mut(&mut self, hash: u64) -> Option<&mut Partition> {
-        let place = self.place(hash);
-        self.parts.get_mut(place).map(Arc::make_mut)
+        let part_index = self.part_index(hash);
+        self.parts.get_mut(part_index).map(Arc::make_mut)
     }
 
     /// Looks up a session without copying its partition.
     pub(super) fn find(&self, client: ClientId) -> Option<&Session> {
         let hash = hash(client);
-        let part = self.parts.get(self.place(hash))?;
+        let part = self.parts.get(self.part_index(hash))?;
         part.find(hash, &client)
     }
 
@@ -106,9 +106,9 @@ impl Table {
     }
 
     fn put(&mut self, session: Session) {
-        let place = hash(session.client);
-        if let Some(part) = self.part_mut(place) {
-            part.insert_unique(place, session);
+        let client_hash = hash(session.client);
+        if let Some(part) = self.part_mut(client_hash) {
+            part.insert_unique(client_hash, session);
         }
     }
 
@@ -147,7 +147,7 @@ impl Table {
     #[cfg(test)]
     pub(super) fn not_shared_with(&self, other: &Self) -> usize {
         let parts = self.parts.iter().zip(&other.parts);
-        let own = parts.filter(|(one, other)| !Arc::ptr_eq(one, other));
-        own.map(|(part, _)| part.len()).sum()
+        let unshared = parts.filter(|(part, other)| !Arc::ptr_eq(part, other));
+        unshared.map(|(part, _)| part.len()).sum()
     }
 }

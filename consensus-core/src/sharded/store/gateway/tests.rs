@@ -21,22 +21,24 @@ fn read() -> Call {
 }
 
 /// The shard requests in `requests`, each with its ID.
-fn asks(requests: &mut Vec<Request>) -> Vec<(u64, Ask)> {
-    let asks = requests.drain(..).map(|request| match request {
-        Request::Ask { id, body, .. } => (id, Ask::decode(body).expect("it was encoded here")),
+fn shard_requests(requests: &mut Vec<Request>) -> Vec<(u64, ShardRequest)> {
+    let shard_requests = requests.drain(..).map(|request| match request {
+        Request::Ask { id, body, .. } => {
+            (id, ShardRequest::decode(body).expect("it was encoded here"))
+        }
         other => panic!("no question: {other:?}"),
     });
-    asks.collect()
+    shard_requests.collect()
 }
 
 /// The shard that does not know the transaction replies first.
 #[test]
 fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
     let mut now = Time::ZERO;
     gateway.call(now, read(), &mut out);
@@ -45,12 +47,12 @@ fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
         locked: true,
     };
     let lock = loop {
-        let asked = asks(out.requests);
-        if let [(id, Ask::Transact { .. })] = asked[..] {
+        let sent = shard_requests(out.requests);
+        if let [(id, ShardRequest::Transact { .. })] = sent[..] {
             break id;
         }
-        for (id, _) in asked {
-            gateway.answered(now, id, Some(encode(&locked())), &mut out);
+        for (id, _) in sent {
+            gateway.on_reply(now, id, Some(encode(&locked())), &mut out);
         }
         if out.requests.is_empty() {
             now = gateway.next().expect("it tries again");
@@ -63,23 +65,27 @@ fn a_read_that_one_shard_cannot_answer_begins_anew_in_all() {
         sequence: 1,
     };
     let committed = encode(&Reply::Committed { transaction });
-    gateway.answered(now, lock, Some(committed), &mut out);
-    let fetched = asks(out.requests);
-    let [(first, Ask::Seen { .. }), (second, Ask::Seen { .. })] = fetched[..] else {
+    gateway.on_reply(now, lock, Some(committed), &mut out);
+    let fetched = shard_requests(out.requests);
+    let [
+        (first, ShardRequest::Seen { .. }),
+        (second, ShardRequest::Seen { .. }),
+    ] = fetched[..]
+    else {
         panic!("both shards are asked: {fetched:?}");
     };
-    let found = Reply::Found {
+    let reply = Reply::Found {
         items: vec![Item::default()],
         locked: false,
     };
-    gateway.answered(now, second, Some(encode(&Reply::Conflict {})), &mut out);
-    gateway.answered(now, first, Some(encode(&found)), &mut out);
-    assert!(out.answers.is_empty(), "half of it is no answer");
+    gateway.on_reply(now, second, Some(encode(&Reply::Conflict {})), &mut out);
+    gateway.on_reply(now, first, Some(encode(&reply)), &mut out);
+    assert!(out.responses.is_empty(), "half of it is no answer");
     now = gateway.next().expect("it goes on");
     gateway.wake(now, &mut out);
     assert!(matches!(
-        asks(out.requests)[..],
-        [(_, Ask::Transact { .. })]
+        shard_requests(out.requests)[..],
+        [(_, ShardRequest::Transact { .. })]
     ));
 }
 
@@ -108,34 +114,34 @@ const TRANSACTION: Transaction = Transaction {
 fn a_long_transaction_over_a_slow_link_is_answered() {
     const EACH: Duration = Duration::from_millis(1_600);
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
     let transaction = TRANSACTION;
     let committed = encode(&Reply::Committed { transaction });
     let (mut now, mut free, mut sent) = (Time::ZERO, Time::ZERO, 0);
     let mut arrivals = BTreeMap::new();
     gateway.call(now, long_write(ClientId(1)), &mut out);
-    while out.answers.is_empty() {
-        for (id, _) in asks(out.requests) {
+    while out.responses.is_empty() {
+        for (id, _) in shard_requests(out.requests) {
             free = free.max(now) + EACH;
             arrivals.insert(free, id);
             sent += 1;
         }
         let next = gateway.next().expect("it waits for an answer");
         let arrival = arrivals.first_entry().filter(|first| *first.key() <= next);
-        if let Some((at, id)) = arrival.map(|first| first.remove_entry()) {
-            now = at;
-            gateway.answered(now, id, Some(committed.clone()), &mut out);
+        if let Some((arrives_at, id)) = arrival.map(|first| first.remove_entry()) {
+            now = arrives_at;
+            gateway.on_reply(now, id, Some(committed.clone()), &mut out);
         } else {
             now = next;
             gateway.wake(now, &mut out);
         }
     }
     let outcome = encode(&Outcome::Committed { transaction });
-    assert_eq!(*out.answers, [(CallId(1), Answer::Done(outcome))]);
+    assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
     assert!(
         now <= Time::ZERO + EACH && sent <= 2,
         "{sent} copies until {now}"
@@ -146,44 +152,44 @@ fn a_long_transaction_over_a_slow_link_is_answered() {
 #[test]
 fn a_long_transaction_is_soon_asked_again_once() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
     gateway.call(Time::ZERO, long_write(ClientId(1)), &mut out);
     let second = gateway.next().expect("it asks again");
-    assert_eq!(second, Time::ZERO + AGAIN);
+    assert_eq!(second, Time::ZERO + RESEND_TIMEOUT);
     gateway.wake(second, &mut out);
-    assert_eq!(asks(out.requests).len(), 2);
+    assert_eq!(shard_requests(out.requests).len(), 2);
     let third = gateway.next().expect("it asks again");
-    assert!(third > second + AGAIN * 10, "{third}");
+    assert!(third > second + RESEND_TIMEOUT * 10, "{third}");
     // The shard's host has crashed, and another machine has taken over.
-    let asked = shard_of(b"key", SHARDS);
-    gateway.begun(second, NodeId(3 - asked.0), &mut out);
-    assert_eq!(asks(out.requests), []);
-    gateway.begun(second, asked, &mut out);
-    assert_eq!(asks(out.requests).len(), 1);
+    let target_shard = shard_of(b"key", SHARDS);
+    gateway.on_shard_restarted(second, NodeId(3 - target_shard.0), &mut out);
+    assert_eq!(shard_requests(out.requests), []);
+    gateway.on_shard_restarted(second, target_shard, &mut out);
+    assert_eq!(shard_requests(out.requests).len(), 1);
 }
 
 /// The shard remembers one call per slot, so that a resent request is executed once.
 #[test]
 fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
     let begin = |gateway: &mut Gateway, id, out: &mut Out<'_>| {
         let id = CallId(id);
         let call = long_write(ClientId(0));
         gateway.call(Time::ZERO, Call { id, ..call }, out);
     };
-    let places = |out: &mut Out<'_>| {
-        let asked = asks(out.requests).into_iter();
-        let asked = asked.map(|(id, ask)| match ask {
-            Ask::Transact {
+    let sent_slots = |out: &mut Out<'_>| {
+        let sent = shard_requests(out.requests).into_iter();
+        let sent = sent.map(|(id, request)| match request {
+            ShardRequest::Transact {
                 client: ClientId(0),
                 sequence,
                 call,
@@ -191,35 +197,35 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
             } => (id, sequence.0, call),
             other => panic!("no call without a session: {other:?}"),
         });
-        asked.collect::<Vec<_>>()
+        sent.collect::<Vec<_>>()
     };
     begin(&mut gateway, 1, &mut out);
     begin(&mut gateway, 2, &mut out);
-    let first = places(&mut out);
-    let [(question, 1, one), (_, 2, two)] = first[..] else {
+    let first = sent_slots(&mut out);
+    let [(request_id, 1, first_call), (_, 2, second_call)] = first[..] else {
         panic!("they are two: {first:?}");
     };
     let now = gateway.next().expect("it asks again");
     gateway.wake(now, &mut out);
-    let again = places(&mut out);
-    let [(_, 1, first), (_, 2, second)] = again[..] else {
-        panic!("they are the same: {again:?}");
+    let resent = sent_slots(&mut out);
+    let [(_, 1, first), (_, 2, second)] = resent[..] else {
+        panic!("they are the same: {resent:?}");
     };
-    assert_eq!((first, second), (one, two));
+    assert_eq!((first, second), (first_call, second_call));
 
     // The first reply completes the first call, and frees its slot.
     let transaction = TRANSACTION;
     let committed = encode(&Reply::Committed { transaction });
-    gateway.answered(now, question, Some(committed), &mut out);
+    gateway.on_reply(now, request_id, Some(committed), &mut out);
     let outcome = encode(&Outcome::Committed { transaction });
-    assert_eq!(*out.answers, [(CallId(1), Answer::Done(outcome))]);
+    assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
     gateway.abandon(CallId(2));
     begin(&mut gateway, 3, &mut out);
     begin(&mut gateway, 4, &mut out);
-    let later = places(&mut out);
+    let next_batch = sent_slots(&mut out);
     assert!(
-        matches!(later[..], [(_, 1, third), (_, 3, _)] if third > two),
-        "the second call may be under way yet: {later:?}"
+        matches!(next_batch[..], [(_, 1, third), (_, 3, _)] if third > second_call),
+        "the second call may be under way yet: {next_batch:?}"
     );
 }
 
@@ -227,12 +233,12 @@ fn a_write_without_a_session_has_a_place_until_it_has_a_result() {
 #[test]
 fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
-    let found = || {
+    let reply = || {
         let items = vec![Item::default()];
         encode(&Reply::Found {
             items,
@@ -242,33 +248,37 @@ fn a_round_of_a_read_takes_the_first_answer_of_each_shard() {
     let mut now = Time::ZERO;
     gateway.call(now, read(), &mut out);
     for round in 1..=2 {
-        let asked = asks(out.requests);
-        let [(first, _), (second, _)] = asked[..] else {
-            panic!("round {round} does not begin anew in both shards: {asked:?}");
+        let sent = shard_requests(out.requests);
+        let [(first, _), (second, _)] = sent[..] else {
+            panic!("round {round} does not begin anew in both shards: {sent:?}");
         };
         now = gateway.next().expect("it asks again");
         gateway.wake(now, &mut out);
-        gateway.answered(now, first, Some(found()), &mut out);
-        assert_eq!(asks(out.requests).len(), 2);
+        gateway.on_reply(now, first, Some(reply()), &mut out);
+        assert_eq!(shard_requests(out.requests).len(), 2);
         now = gateway.next().expect("it asks again");
         gateway.wake(now, &mut out);
-        assert_eq!(asks(out.requests).len(), 1, "the first shard has answered");
-        assert!(out.answers.is_empty(), "half of it is no answer");
-        gateway.answered(now, second, Some(found()), &mut out);
+        assert_eq!(
+            shard_requests(out.requests).len(),
+            1,
+            "the first shard has answered"
+        );
+        assert!(out.responses.is_empty(), "half of it is no answer");
+        gateway.on_reply(now, second, Some(reply()), &mut out);
     }
     let items = vec![Item::default(); 2];
     let outcome = encode(&Outcome::Values { items });
-    assert_eq!(*out.answers, [(CallId(1), Answer::Done(outcome))]);
+    assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
 }
 
 /// Each transaction stays in memory until its shards have replied.
 #[test]
 fn a_burst_of_long_transactions_is_refused() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
     let call = |id| Call {
         id: CallId(id),
@@ -278,31 +288,31 @@ fn a_burst_of_long_transactions_is_refused() {
         gateway.call(Time::ZERO, call(id), &mut out);
     }
     let busy = Answer::Refused(Refusal::Busy);
-    assert_eq!(*out.answers, [(CallId(336), busy)]);
+    assert_eq!(*out.responses, [(CallId(336), busy)]);
     gateway.abandon(CallId(1));
     gateway.call(Time::ZERO, call(337), &mut out);
-    assert_eq!(out.answers.len(), 1);
+    assert_eq!(out.responses.len(), 1);
 }
 
 /// The old host may have committed the first request, whose locks the repeated request then meets.
 #[test]
 fn a_transaction_that_was_resent_to_a_new_host_is_never_reported_as_refused() {
     let mut gateway = Gateway::new(SHARDS, Limits::default(), Boot(1));
-    let (mut requests, mut answers) = (Vec::new(), Vec::new());
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = Out {
         requests: &mut requests,
-        answers: &mut answers,
+        responses: &mut responses,
     };
     let mut now = Time::ZERO;
     gateway.call(now, long_write(ClientId(1)), &mut out);
-    assert_eq!(asks(out.requests).len(), 1);
-    gateway.begun(now, shard_of(b"key", SHARDS), &mut out);
-    while out.answers.is_empty() {
-        for (id, _) in asks(out.requests) {
-            gateway.answered(now, id, Some(encode(&Reply::Conflict {})), &mut out);
+    assert_eq!(shard_requests(out.requests).len(), 1);
+    gateway.on_shard_restarted(now, shard_of(b"key", SHARDS), &mut out);
+    while out.responses.is_empty() {
+        for (id, _) in shard_requests(out.requests) {
+            gateway.on_reply(now, id, Some(encode(&Reply::Conflict {})), &mut out);
         }
         now = gateway.next().expect("the call is pending");
         gateway.wake(now, &mut out);
     }
-    assert_eq!(answers, [(CallId(1), Answer::Unknown)]);
+    assert_eq!(responses, [(CallId(1), Answer::Unknown)]);
 }

@@ -11,7 +11,7 @@ pub(super) const CALLS: usize = 16_384;
 pub(super) struct Calls {
     newest: BTreeMap<u64, u64>,
     /// The inverse of `newest`.
-    questions: BTreeMap<u64, u64>,
+    by_request: BTreeMap<u64, u64>,
     /// Requests up to this ID are forgotten and ignored. Their calls still succeed, because a
     /// machine without a reply resends with a higher ID.
     forgotten: Option<u64>,
@@ -25,11 +25,11 @@ impl Calls {
             return false;
         }
         if let Some(before) = self.newest.insert(call, id) {
-            self.questions.remove(&before);
+            self.by_request.remove(&before);
         }
-        self.questions.insert(id, call);
+        self.by_request.insert(id, call);
         if self.newest.len() > CALLS
-            && let Some((oldest, call)) = self.questions.pop_first()
+            && let Some((oldest, call)) = self.by_request.pop_first()
         {
             self.newest.remove(&call);
             self.forgotten = Some(oldest);
@@ -45,11 +45,11 @@ impl Calls {
 pub(super) fn caller(
     (machine, origin): (NodeId, u64),
     call: u64,
-    asked: (ClientId, Sequence),
+    identity: (ClientId, Sequence),
 ) -> (ClientId, Sequence) {
-    match asked {
-        (ClientId(0), Sequence(place @ 1..)) => {
-            let client = u128::from(origin) << 80 | u128::from(machine.0) << 64 | u128::from(place);
+    match identity {
+        (ClientId(0), Sequence(slot @ 1..)) => {
+            let client = u128::from(origin) << 80 | u128::from(machine.0) << 64 | u128::from(slot);
             (ClientId(!client), Sequence(call))
         }
         other => other,

@@ -2,7 +2,7 @@
 
 use super::{calls::CALLS, *};
 
-fn ask(hosted: &mut Hosted, call: u64, id: u64) -> Vec<Request> {
+fn submit(hosted: &mut Hosted, call: u64, id: u64) -> Vec<Request> {
     ask_from(hosted, NodeId(1), ClientId(call.into()), call, id)
 }
 
@@ -14,7 +14,7 @@ fn ask_from(
     id: u64,
 ) -> Vec<Request> {
     let steps = alloc::vec![Step::Delete { key: "key".into() }];
-    let ask = Ask::Transact {
+    let request = ShardRequest::Transact {
         origin: 0,
         call,
         client,
@@ -24,7 +24,7 @@ fn ask_from(
     };
     let requester = Requester { machine, id };
     let mut requests = Vec::new();
-    hosted.asked(requester, kv::encode(&ask), &mut requests);
+    hosted.on_request(requester, kv::encode(&request), &mut requests);
     requests
 }
 
@@ -45,8 +45,8 @@ fn hosted() -> Hosted {
 #[test]
 fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
     let mut hosted = hosted();
-    let mut ask = |origin| {
-        let ask = Ask::Transact {
+    let mut submit = |origin| {
+        let request = ShardRequest::Transact {
             origin,
             call: 1,
             client: ClientId(0),
@@ -55,26 +55,26 @@ fn a_machine_with_a_new_disk_is_not_taken_for_what_it_was() {
             steps: alloc::vec![Step::Delete { key: "key".into() }],
         };
         let (machine, mut requests) = (NodeId(1), Vec::new());
-        hosted.asked(
+        hosted.on_request(
             Requester { machine, id: 2 },
-            kv::encode(&ask),
+            kv::encode(&request),
             &mut requests,
         );
         matches!(requests[..], [Request::Node { .. }])
     };
-    assert_eq!([ask(0), ask(0), ask(77)], [true, false, true]);
+    assert_eq!([submit(0), submit(0), submit(77)], [true, false, true]);
 }
 
 /// The machine resends the request when the reply is slow.
 #[test]
 fn a_call_without_a_session_begins_one_transaction() {
     let mut hosted = hosted();
-    let mut ask = |machine, call, id| {
-        let (machine, nobody) = (NodeId(machine), ClientId(0));
-        ask_from(&mut hosted, machine, nobody, call, id).len()
+    let mut submit = |machine, call, id| {
+        let (machine, anonymous) = (NodeId(machine), ClientId(0));
+        ask_from(&mut hosted, machine, anonymous, call, id).len()
     };
-    assert_eq!([ask(1, 1, 2), ask(1, 1, 3)], [1, 0]);
-    assert_eq!(ask(2, 1, 2), 1, "another machine's");
+    assert_eq!([submit(1, 1, 2), submit(1, 1, 3)], [1, 0]);
+    assert_eq!(submit(2, 1, 2), 1, "another machine's");
 }
 
 /// A machine may have more open calls than a shard remembers, and resends each until it gets a
@@ -83,18 +83,18 @@ fn a_call_without_a_session_begins_one_transaction() {
 fn a_call_is_answered_although_many_came_after_it() {
     let mut hosted = hosted();
     let calls = CALLS as u64 + 1;
-    let began = ask(&mut hosted, 1, 1);
+    let first_requests = submit(&mut hosted, 1, 1);
     let Some(Request::Node {
         request: atomic_commit::Request::Begin { token, .. },
         ..
-    }) = began.first()
+    }) = first_requests.first()
     else {
-        panic!("not begun: {began:?}");
+        panic!("not begun: {first_requests:?}");
     };
-    (2..=calls).for_each(|call| assert_eq!(ask(&mut hosted, call, call).len(), 1));
-    let again = calls + 1;
-    assert_eq!(ask(&mut hosted, 1, again), [], "it is under way");
-    assert_eq!(ask(&mut hosted, 1, 1), [], "overtaken");
+    (2..=calls).for_each(|call| assert_eq!(submit(&mut hosted, call, call).len(), 1));
+    let retry_id = calls + 1;
+    assert_eq!(submit(&mut hosted, 1, retry_id), [], "it is under way");
+    assert_eq!(submit(&mut hosted, 1, 1), [], "overtaken");
 
     let transaction = Transaction {
         coordinator: NodeId(1),
@@ -112,11 +112,11 @@ fn a_call_is_answered_although_many_came_after_it() {
     let mut requests = Vec::new();
     hosted.event(started, &mut requests);
     hosted.event(ended, &mut requests);
-    let answered = requests.iter().find_map(|request| match request {
+    let response = requests.iter().find_map(|request| match request {
         Request::Answer { id, .. } => Some(*id),
         _ => None,
     });
-    assert_eq!(answered, Some(again));
+    assert_eq!(response, Some(retry_id));
 }
 
 /// A machine with another number of shards routes keys differently.
@@ -127,22 +127,22 @@ fn a_shard_rejects_keys_of_other_shards() {
         keys.find(|key| shard_of(key, 2) == NodeId(shard))
             .expect("every shard has keys")
     };
-    let (own, foreign) = (key_of(1), key_of(2));
+    let (own_key, foreign) = (key_of(1), key_of(2));
     let reason = Bytes::from_static(refusal::WRONG_SHARD);
     let transaction = Transaction {
         coordinator: NodeId(2),
         boot: Boot(1),
         sequence: 1,
     };
-    for (key, is_foreign) in [(own.clone(), false), (foreign, true)] {
+    for (key, is_foreign) in [(own_key.clone(), false), (foreign, true)] {
         let mut hosted = hosted();
         hosted.shards = 2;
-        let keys = alloc::vec![own.clone(), key.clone()];
+        let keys = alloc::vec![own_key.clone(), key.clone()];
         let steps = alloc::vec![Step::Delete { key }];
-        let asks = [
-            Ask::Read { keys: keys.clone() },
-            Ask::Seen { transaction, keys },
-            Ask::Transact {
+        let shard_requests = [
+            ShardRequest::Read { keys: keys.clone() },
+            ShardRequest::Seen { transaction, keys },
+            ShardRequest::Transact {
                 origin: 0,
                 call: 1,
                 client: ClientId(1),
@@ -155,12 +155,16 @@ fn a_shard_rejects_keys_of_other_shards() {
         let rejection = kv::encode(&Reply::Refused {
             reason: reason.clone(),
         });
-        for (id, ask) in (1..).zip(asks) {
+        for (id, request) in (1..).zip(shard_requests) {
             let (machine, mut requests) = (NodeId(2), Vec::new());
-            hosted.asked(Requester { machine, id }, kv::encode(&ask), &mut requests);
+            hosted.on_request(
+                Requester { machine, id },
+                kv::encode(&request),
+                &mut requests,
+            );
             let is_rejected =
                 matches!(&requests[..], [Request::Answer { body, .. }] if *body == rejection);
-            assert_eq!(is_rejected, is_foreign, "{ask:?}: {requests:?}");
+            assert_eq!(is_rejected, is_foreign, "{request:?}: {requests:?}");
         }
         let work = Work::encode(&Work {
             age: 0,

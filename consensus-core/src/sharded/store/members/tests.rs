@@ -37,7 +37,7 @@ struct Machine {
     gateway: Gateway,
     now: Time,
     requests: Vec<Request>,
-    answers: Vec<(CallId, Answer)>,
+    responses: Vec<(CallId, Answer)>,
 }
 
 impl Machine {
@@ -49,21 +49,23 @@ impl Machine {
             gateway: Gateway::new(2, Limits::default(), Boot(1)),
             now: Time::ZERO,
             requests: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
         }
     }
 
-    fn with(&mut self, work: impl FnOnce(&mut Manager, Time, &mut Gateway, &mut Out<'_>)) {
+    fn with_manager(&mut self, work: impl FnOnce(&mut Manager, Time, &mut Gateway, &mut Out<'_>)) {
         let mut out = Out {
             requests: &mut self.requests,
-            answers: &mut self.answers,
+            responses: &mut self.responses,
         };
         work(&mut self.manager, self.now, &mut self.gateway, &mut out);
         self.manager.wake(self.now, &mut self.gateway, &mut out);
     }
 
     fn change(&mut self, changes: Vec<MemberChange>) {
-        self.with(|manager, now, gateway, out| manager.change(now, (CALL, changes), gateway, out));
+        self.with_manager(|manager, now, gateway, out| {
+            manager.change(now, (CALL, changes), gateway, out)
+        });
     }
 
     fn reply_to(&mut self, id: u64, shard: u16, Group { index, members, .. }: Group) {
@@ -72,7 +74,7 @@ impl Machine {
             index,
             members,
         });
-        self.with(|manager, now, _, out| manager.answered(now, id, &body, out));
+        self.with_manager(|manager, now, _, out| manager.on_reply(now, id, &body, out));
     }
 
     fn reply(&mut self, shard: u16, group: Group) {
@@ -87,8 +89,8 @@ impl Machine {
             let Request::Ask { shard, body, .. } = request else {
                 return None;
             };
-            match Ask::decode(body) {
-                Ok(Ask::Change { since, .. }) => Some((shard.0, since.0)),
+            match ShardRequest::decode(body) {
+                Ok(ShardRequest::Change { since, .. }) => Some((shard.0, since.0)),
                 _ => None,
             }
         });
@@ -104,16 +106,16 @@ fn a_change_is_done_when_every_shard_shows_it_and_is_made_once() {
     assert_eq!(machine.changed(), [], "the second shard may refuse it");
     machine.reply(2, group(9, None));
     assert_eq!(machine.changed(), [(1, 0)]);
-    machine.now = machine.now + AGAIN;
+    machine.now = machine.now + RESEND_TIMEOUT;
     machine.reply(1, group(0, Some((0, true))));
     assert_eq!(
-        (machine.changed(), machine.answers.len()),
+        (machine.changed(), machine.responses.len()),
         (vec![(1, 0)], 0)
     );
     machine.reply(1, group(4, None));
     let done = Answer::Done(Manage::changed_by(Index(13)));
     assert_eq!(
-        (machine.manager.next(), machine.answers),
+        (machine.manager.next(), machine.responses),
         (None, vec![(CALL, done)])
     );
 }
@@ -126,7 +128,7 @@ fn what_one_shard_cannot_do_none_does() {
     machine.reply(1, group(4, None));
     machine.reply(2, group(0, Some((0, true))));
     assert_eq!(
-        (machine.changed(), &machine.answers[..]),
+        (machine.changed(), &machine.responses[..]),
         (vec![], &refused[..])
     );
     for changes in [
@@ -136,7 +138,7 @@ fn what_one_shard_cannot_do_none_does() {
         let mut machine = Machine::new();
         machine.change(changes);
         assert_eq!(
-            (machine.requests, &machine.answers[..]),
+            (machine.requests, &machine.responses[..]),
             (vec![], &refused[..])
         );
     }
@@ -153,7 +155,7 @@ fn a_removal_is_given_up_when_the_members_have_become_others() {
     machine.changed();
     machine.reply(1, group(12, Some((5, true))));
     assert_eq!(
-        (machine.changed(), machine.answers),
+        (machine.changed(), machine.responses),
         (vec![], vec![(CALL, Answer::Unknown)])
     );
 }
@@ -166,7 +168,7 @@ fn answers_about_an_earlier_request_do_not_count() {
     for shard in [1, 2] {
         machine.reply_to(earlier, shard, group(0, Some((0, true))));
     }
-    assert_eq!(machine.answers, []);
+    assert_eq!(machine.responses, []);
     machine.manager.abandon(CALL);
     assert_eq!(machine.manager.next(), None);
 }

@@ -52,12 +52,12 @@ fn commit(store: &mut Store, sequence: u64) {
 fn only_reads_are_remembered_and_not_for_ever() {
     let mut store = empty(usize::MAX);
     let key = Bytes::from("key");
-    let long = Bytes::from(alloc::vec![0; SEEN_BYTES / 4]);
+    let large_value = Bytes::from(alloc::vec![0; SEEN_BYTES / 4]);
     store.items.insert(
         key.clone(),
         Item {
             version: None,
-            value: Some(long.clone()),
+            value: Some(large_value.clone()),
         },
     );
     let mut lock = |sequence, steps: Vec<Step>| {
@@ -70,11 +70,14 @@ fn only_reads_are_remembered_and_not_for_ever() {
         let mut votes = Votes::new();
         store.prepare(transaction(sequence), work.encode(), &mut votes);
         store.abort(transaction(sequence), &mut votes);
-        store.seen.iter().map(|seen| seen.by).collect::<Vec<_>>()
+        store.seen.iter().map(|seen| seen.owner).collect::<Vec<_>>()
     };
     let (read, write) = (
         Step::Lock { key: key.clone() },
-        Step::Put { key, value: long },
+        Step::Put {
+            key,
+            value: large_value,
+        },
     );
     assert_eq!(lock(1, alloc::vec![read.clone(), write]), []);
     for sequence in 2..=6 {
@@ -141,10 +144,10 @@ fn a_key_keeps_nothing_of_the_memory_in_which_it_came() {
 #[test]
 fn appending_to_many_long_values_at_once_is_refused() {
     let mut store = empty(usize::MAX);
-    let long = Bytes::from(alloc::vec![7; 1 << 20]);
+    let large_value = Bytes::from(alloc::vec![7; 1 << 20]);
     let keys: Vec<Bytes> = (0..100_u8).map(|key| alloc::vec![key].into()).collect();
     for key in &keys {
-        let (version, value) = (None, Some(long.clone()));
+        let (version, value) = (None, Some(large_value.clone()));
         let item = Item { version, value };
         store.item_bytes += stored_bytes(key, &item);
         store.items.insert(key.clone(), item);

@@ -1,7 +1,7 @@
 //! Scenario expectations for a replicated log.
 
-use super::{LogWords, index, named};
-use crate::{Index, NodeId, sim::scenario::step::one, sorted::SortedMap};
+use super::{LogWords, index, node_name};
+use crate::{Index, NodeId, sim::scenario::step::parse_node, sorted::SortedMap};
 use alloc::{
     format,
     string::{String, ToString},
@@ -9,198 +9,213 @@ use alloc::{
 };
 
 impl LogWords {
-    pub(super) fn judge(&self, words: &[&str]) -> Option<Result<(), String>> {
+    pub(super) fn check(&self, words: &[&str]) -> Option<Result<(), String>> {
         // A trailing `at NODE` restricts the expectation to that node.
-        let (words, at) = match words {
+        let (words, at_node) = match words {
             ["nothing", "committed", "at", _] => (words, None),
-            [words @ .., "at", node] => match self.who(node) {
+            [words @ .., "at", node] => match self.resolve_node(node) {
                 Ok(node) => (words, Some(node)),
                 Err(error) => return Some(Err(error)),
             },
             _ => (words, None),
         };
-        let there = at.and_then(|node| self.judge_at(words, node));
-        there.or_else(|| self.judge_all(words, at))
+        let node_result = at_node.and_then(|node| self.check_at(words, node));
+        node_result.or_else(|| self.check_all(words, at_node))
     }
 
     /// Checks expectations that require a node.
-    fn judge_at(&self, words: &[&str], node: NodeId) -> Option<Result<(), String>> {
+    fn check_at(&self, words: &[&str], node: NodeId) -> Option<Result<(), String>> {
         Some(match words {
-            ["read", what] => self.covers(what, node),
-            ["restored", place] => {
-                index(place).and_then(|place| last(&self.restored, node, &place))
+            ["read", target] => self.covers(target, node),
+            ["restored", index_text] => {
+                index(index_text).and_then(|log_index| last(&self.restored, node, &log_index))
             }
             ["members", members @ ..] => self.votes(members, node),
             ["rejected", reason] => match self.rejected.get(&node) {
-                Some(found) if found.starts_with(reason) => Ok(()),
-                Some(found) => Err(format!("the last reason was {found}")),
+                Some(actual) if actual.starts_with(reason) => Ok(()),
+                Some(actual) => Err(format!("the last reason was {actual}")),
                 None => Err("nothing was rejected".to_string()),
             },
-            ["waiting"] => ensure(self.waits(Some(node)), "nobody waits there"),
+            ["waiting"] => ensure(self.is_waiting(Some(node)), "nobody waits there"),
             _ => return None,
         })
     }
 
     /// Checks expectations that apply to all nodes, or optionally to one.
-    fn judge_all(&self, words: &[&str], at: Option<NodeId>) -> Option<Result<(), String>> {
+    fn check_all(&self, words: &[&str], at_node: Option<NodeId>) -> Option<Result<(), String>> {
         Some(match words {
-            ["committed", place, text] => {
-                index(place).and_then(|place| self.committed(place, text, at))
+            ["committed", index_text, text] => {
+                index(index_text).and_then(|log_index| self.committed(log_index, text, at_node))
             }
-            ["nothing", "committed", "at", place] => {
-                index(place).and_then(|place| self.nothing(place, at))
+            ["nothing", "committed", "at", index_text] => {
+                index(index_text).and_then(|log_index| self.expect_uncommitted(log_index, at_node))
             }
-            ["told", text] => ensure(self.told_text(text, at).is_some(), "it was not told"),
-            ["not", "told", text] => match self.told_text(text, at) {
+            ["told", text] => ensure(
+                self.find_committed(text, at_node).is_some(),
+                "it was not told",
+            ),
+            ["not", "told", text] => match self.find_committed(text, at_node) {
                 None => Ok(()),
-                Some((place, node)) => Err(format!("{} was told so at {place}", named(node))),
+                Some((log_index, node)) => {
+                    Err(format!("{} was told so at {log_index}", node_name(node)))
+                }
             },
-            ["leader", "not", leader] => self.leads(leader, true, at),
-            ["leader", leader] => self.leads(leader, false, at),
+            ["leader", "not", leader] => self.expect_leader(leader, true, at_node),
+            ["leader", leader] => self.expect_leader(leader, false, at_node),
             ["agreed"] => self.agreed(),
-            ["sending", from, to, place] => self.sends(from, to, place),
-            ["answered"] => ensure(!self.waits(at), "a request has no response yet"),
+            ["sending", from, to, index_text] => self.sends(from, to, index_text),
+            ["answered"] => ensure(!self.is_waiting(at_node), "a request has no response yet"),
             _ => return None,
         })
     }
 
-    fn sends(&self, from: &str, to: &str, place: &str) -> Result<(), String> {
-        let (link, place) = ((one(from)?, one(to)?), index(place)?);
+    fn sends(&self, from: &str, to: &str, index_text: &str) -> Result<(), String> {
+        let (link, log_index) = ((parse_node(from)?, parse_node(to)?), index(index_text)?);
         match self.sending.get(&link) {
-            Some(found) if *found == place => Ok(()),
-            Some(found) => Err(format!("it was told to send one at {found}")),
+            Some(actual) if *actual == log_index => Ok(()),
+            Some(actual) => Err(format!("it was told to send one at {actual}")),
             None => Err("it was told to send none".to_string()),
         }
     }
 
-    fn waits(&self, at: Option<NodeId>) -> bool {
+    fn is_waiting(&self, at_node: Option<NodeId>) -> bool {
         let mut waiting = self.waiting.values();
-        waiting.any(|waiting| at.is_none_or(|at| at == *waiting))
+        waiting.any(|waiting| at_node.is_none_or(|at_node| at_node == *waiting))
     }
 
-    fn committed(&self, index: Index, text: &str, at: Option<NodeId>) -> Result<(), String> {
-        let mut told = false;
-        for ((place, node), found) in &self.committed {
-            if *place == index && at.is_none_or(|at| at == *node) {
-                told = true;
-                if !is(found, text) {
-                    return Err(format!("{} was told {found}", named(*node)));
+    fn committed(&self, index: Index, text: &str, at_node: Option<NodeId>) -> Result<(), String> {
+        let mut was_reported = false;
+        for ((log_index, node), actual) in &self.committed {
+            if *log_index == index && at_node.is_none_or(|at_node| at_node == *node) {
+                was_reported = true;
+                if !matches_text(actual, text) {
+                    return Err(format!("{} was told {actual}", node_name(*node)));
                 }
             }
         }
-        told.then_some(())
+        was_reported
+            .then_some(())
             .ok_or_else(|| "nobody was told anything there".to_string())
     }
 
-    fn nothing(&self, index: Index, at: Option<NodeId>) -> Result<(), String> {
-        let told = |((place, node), _): &(&(Index, NodeId), &String)| {
-            *place == index && at.is_none_or(|at| at == *node)
+    fn expect_uncommitted(&self, index: Index, at_node: Option<NodeId>) -> Result<(), String> {
+        let is_match = |((log_index, node), _): &(&(Index, NodeId), &String)| {
+            *log_index == index && at_node.is_none_or(|at_node| at_node == *node)
         };
-        match self.committed.iter().find(told) {
+        match self.committed.iter().find(is_match) {
             None => Ok(()),
-            Some(((_, node), found)) => Err(format!("{} was told {found}", named(*node))),
+            Some(((_, node), actual)) => Err(format!("{} was told {actual}", node_name(*node))),
         }
     }
 
-    /// The first entry with this text that was reported as committed, at node `at` or anywhere.
-    fn told_text(&self, text: &str, at: Option<NodeId>) -> Option<(Index, NodeId)> {
-        let told = self
-            .committed
-            .iter()
-            .find(|((_, node), found)| is(found, text) && at.is_none_or(|at| at == *node));
-        told.map(|(at, _)| *at)
+    /// The first entry with this text that was reported as committed, at node `at_node` or
+    /// anywhere.
+    fn find_committed(&self, text: &str, at_node: Option<NodeId>) -> Option<(Index, NodeId)> {
+        let reported = self.committed.iter().find(|((_, node), actual)| {
+            matches_text(actual, text) && at_node.is_none_or(|at_node| at_node == *node)
+        });
+        reported.map(|(index, _)| *index)
     }
 
-    fn leads(&self, leader: &str, other: bool, at: Option<NodeId>) -> Result<(), String> {
+    fn expect_leader(
+        &self,
+        leader: &str,
+        other: bool,
+        at_node: Option<NodeId>,
+    ) -> Result<(), String> {
         let leader = match leader {
             "nobody" => None,
-            leader => Some(one(leader)?),
+            leader => Some(parse_node(leader)?),
         };
-        let fits = |told: Option<NodeId>| match other {
-            false => told == leader,
-            true => told.is_some() && told != leader,
+        let fits = |reported: Option<NodeId>| match other {
+            false => reported == leader,
+            true => reported.is_some() && reported != leader,
         };
-        let mut told = self
+        let mut reported = self
             .leaders
             .iter()
-            .filter(|(node, _)| at.is_none_or(|at| at == **node));
+            .filter(|(node, _)| at_node.is_none_or(|at_node| at_node == **node));
         // If no node has reported anything, only `leader nobody` holds.
-        if told.clone().next().is_none() {
-            return match at {
+        if reported.clone().next().is_none() {
+            return match at_node {
                 Some(_) => Err("it was told nothing".to_string()),
                 None if leader.is_none() && !other => Ok(()),
                 None => Err("no node was told who leads".to_string()),
             };
         }
-        match told.find(|(_, (_, told))| !fits(*told)) {
+        match reported.find(|(_, (_, reported))| !fits(*reported)) {
             None => Ok(()),
-            Some((node, (_, told))) => Err(format!(
+            Some((node, (_, reported))) => Err(format!(
                 "{} was told that {} leads",
-                named(*node),
-                told.map_or("nobody".to_string(), named)
+                node_name(*node),
+                reported.map_or("nobody".to_string(), node_name)
             )),
         }
     }
 
     fn agreed(&self) -> Result<(), String> {
-        let mut told = self.leaders.values().map(|(_, leader)| *leader);
-        match told.next() {
-            Some(Some(leader)) if told.all(|other| other == Some(leader)) => Ok(()),
+        let mut reported = self.leaders.values().map(|(_, leader)| *leader);
+        match reported.next() {
+            Some(Some(leader)) if reported.all(|other| other == Some(leader)) => Ok(()),
             _ => Err("they were not all told of the same leader".to_string()),
         }
     }
 
     /// Checks that the last read at `node` covers an index, or the entry with a text.
-    fn covers(&self, what: &str, node: NodeId) -> Result<(), String> {
-        if let Ok(place) = index(what) {
-            return last(&self.reads, node, &place);
+    fn covers(&self, target: &str, node: NodeId) -> Result<(), String> {
+        if let Ok(log_index) = index(target) {
+            return last(&self.reads, node, &log_index);
         }
-        let (place, _) = self.told_text(what, None).ok_or("nobody was told that")?;
+        let (log_index, _) = self
+            .find_committed(target, None)
+            .ok_or("nobody was told that")?;
         match self.reads.get(&node) {
-            Some(read) if *read >= place => Ok(()),
-            Some(read) => Err(format!("it reads at {read}, and {what} stands at {place}")),
+            Some(read) if *read >= log_index => Ok(()),
+            Some(read) => Err(format!(
+                "it reads at {read}, and {target} stands at {log_index}"
+            )),
             None => Err("it was told nothing".to_string()),
         }
     }
 
-    fn votes(&self, expected: &[&str], at: NodeId) -> Result<(), String> {
-        let members = self.members.get(&at).ok_or("it was told nothing")?;
-        let voters = members.voters.iter().map(|m| named(m.node));
+    fn votes(&self, expected: &[&str], at_node: NodeId) -> Result<(), String> {
+        let members = self.members.get(&at_node).ok_or("it was told nothing")?;
+        let voters = members.voters.iter().map(|m| node_name(m.node));
         let learners = members
             .learners
             .iter()
-            .map(|m| format!("({})", named(m.node)));
+            .map(|m| format!("({})", node_name(m.node)));
         let plus = (!members.outgoing.is_empty()).then(|| "+".to_string());
-        let outgoing = members.outgoing.iter().map(|m| named(m.node));
+        let outgoing = members.outgoing.iter().map(|m| node_name(m.node));
         let joint = plus.into_iter().chain(outgoing);
-        let found: Vec<String> = voters.chain(joint).chain(learners).collect();
-        if found == expected {
+        let actual: Vec<String> = voters.chain(joint).chain(learners).collect();
+        if actual == expected {
             Ok(())
         } else {
-            Err(format!("it was told {}", found.join(" ")))
+            Err(format!("it was told {}", actual.join(" ")))
         }
     }
 }
 
-/// Whether `text` matches an entry that the transcript shows as `found`. Transcripts escape `é` as
+/// Whether `text` matches an entry that the transcript shows as `actual`. Transcripts escape `é` as
 /// `\xc3\xa9` and `'` as `\'`; a scenario may use either form.
-fn is(found: &str, text: &str) -> bool {
-    found == text || text.as_bytes().escape_ascii().to_string() == found
+fn matches_text(actual: &str, text: &str) -> bool {
+    actual == text || text.as_bytes().escape_ascii().to_string() == actual
 }
 
-fn ensure(so: bool, otherwise: &str) -> Result<(), String> {
-    so.then_some(()).ok_or_else(|| otherwise.to_string())
+fn ensure(condition: bool, error: &str) -> Result<(), String> {
+    condition.then_some(()).ok_or_else(|| error.to_string())
 }
 
 /// Checks that the last value reported at `node` is `expected`.
 fn last<T: PartialEq + core::fmt::Display>(
-    told: &SortedMap<NodeId, T>,
+    reported: &SortedMap<NodeId, T>,
     node: NodeId,
     expected: &T,
 ) -> Result<(), String> {
-    match told.get(&node) {
-        Some(told) if told == expected => Ok(()),
-        Some(told) => Err(format!("it was told {told}")),
+    match reported.get(&node) {
+        Some(reported) if reported == expected => Ok(()),
+        Some(reported) => Err(format!("it was told {reported}")),
         None => Err("it was told nothing".to_string()),
     }
 }
@@ -216,7 +231,7 @@ mod tests {
         let judge = |words: &LogWords, expected: &str| {
             let expected: Vec<&str> = expected.split(' ').collect();
             words
-                .judge(&expected)
+                .check(&expected)
                 .expect("it is an expectation")
                 .is_ok()
         };

@@ -4,7 +4,7 @@ mod expect;
 
 use super::{
     play::Words,
-    step::{misfit, one},
+    step::{parse_node, usage_error},
 };
 use crate::{
     Algorithm, DiskId, Epoch, Index, NodeId, Token,
@@ -92,7 +92,7 @@ const EXAMPLES: &[&str] = &[
     "expect answered at a",
 ];
 
-fn named(node: NodeId) -> String {
+fn node_name(node: NodeId) -> String {
     super::super::trace::name(node)
 }
 
@@ -105,13 +105,13 @@ fn change(text: &str) -> Result<MemberChange, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     Ok(match words.as_slice() {
         ["add", node] => MemberChange::AddLearner(Member {
-            node: one(node)?,
+            node: parse_node(node)?,
             disk: DiskId::default(),
             context: Bytes::new(),
         }),
-        ["promote", node] => MemberChange::Promote(one(node)?),
-        ["demote", node] => MemberChange::Demote(one(node)?),
-        ["remove", node] => MemberChange::Remove(one(node)?),
+        ["promote", node] => MemberChange::Promote(parse_node(node)?),
+        ["demote", node] => MemberChange::Demote(parse_node(node)?),
+        ["remove", node] => MemberChange::Remove(parse_node(node)?),
         _ => {
             return Err(format!(
                 "`{text}` is not a membership change; add, promote, demote or remove a node"
@@ -142,8 +142,8 @@ impl LogWords {
     /// Completes the proposals at `node` whose index is at most `last`, which is decided.
     fn settle(&mut self, node: NodeId, last: Index) {
         let waiting = &mut self.waiting;
-        self.placed.retain(|token, place| {
-            let settled = *place <= last && waiting.get(token) == Some(&node);
+        self.placed.retain(|token, index| {
+            let settled = *index <= last && waiting.get(token) == Some(&node);
             if settled {
                 waiting.remove(token);
             }
@@ -152,20 +152,25 @@ impl LogWords {
     }
 
     /// Resolves a node's name. `leader` is the node that leads under the highest epoch, by its own last report.
-    fn who(&self, word: &str) -> Result<NodeId, String> {
+    fn resolve_node(&self, word: &str) -> Result<NodeId, String> {
         if word != "leader" {
-            return one(word);
+            return parse_node(word);
         }
-        let leads = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
+        let claims_leadership = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
             (*leader == Some(*node)).then_some((*epoch, *node))
         };
-        let newest = self.leaders.iter().filter_map(leads).max();
+        let newest = self.leaders.iter().filter_map(claims_leadership).max();
         newest
             .map(|(_, node)| node)
             .ok_or_else(|| "nobody was told that it leads".to_string())
     }
 
-    fn ask(&mut self, verb: &str, node: NodeId, rest: &[&str]) -> Result<Request, String> {
+    fn parse_request(
+        &mut self,
+        verb: &str,
+        node: NodeId,
+        rest: &[&str],
+    ) -> Result<Request, String> {
         Ok(match (verb, rest) {
             ("propose", [_, ..]) => {
                 let mut commands = Commands::default();
@@ -188,12 +193,12 @@ impl LogWords {
                 token: Token(0),
             },
             ("transfer", to) if to.len() < 2 => Request::TransferLeadership {
-                to: to.first().map(|to| one(to)).transpose()?,
+                to: to.first().map(|to| parse_node(to)).transpose()?,
                 token: Token(0),
             },
             ("snapshot", []) => Request::SnapshotTaken(Box::new(self.snapshot(node)?)),
             ("receive", [from]) => {
-                let from = one(from)?;
+                let from = parse_node(from)?;
                 let manifest = self.snapshots.get(&from).cloned();
                 let manifest = manifest.ok_or("it has no snapshot")?;
                 Request::SnapshotReceived {
@@ -203,9 +208,12 @@ impl LogWords {
             }
             ("failed", [to]) => {
                 let id = self.snapshots.get(&node).ok_or("it has no snapshot")?.id;
-                Request::SnapshotFailed { peer: one(to)?, id }
+                Request::SnapshotFailed {
+                    peer: parse_node(to)?,
+                    id,
+                }
             }
-            _ => return Err(misfit(verb, EXAMPLES)),
+            _ => return Err(usage_error(verb, EXAMPLES)),
         })
     }
 
@@ -242,17 +250,17 @@ where
             "propose", "read", "change", "transfer", "snapshot", "receive", "failed",
         ];
         verbs.contains(verb).then(|| {
-            let node = self.who(node)?;
-            Ok((node, self.ask(verb, node, rest)?))
+            let node = self.resolve_node(node)?;
+            Ok((node, self.parse_request(verb, node, rest)?))
         })
     }
 
     fn told(&mut self, node: NodeId, event: &Event) {
-        let mut answered = None;
+        let mut completed_token = None;
         match event {
             Event::Committed(run) => {
-                let told = texts(run).map(|(index, text)| ((index, node), text));
-                self.committed.extend(told);
+                let entries = texts(run).map(|(index, text)| ((index, node), text));
+                self.committed.extend(entries);
                 if run.kind() == EntryKind::Membership
                     && let Some(members) = run.iter().last().and_then(Membership::from_entry)
                 {
@@ -265,7 +273,7 @@ where
                 self.placed.insert(*token, *first);
             }
             Event::ReadReady { token, index } => {
-                answered = Some(*token);
+                completed_token = Some(*token);
                 if self.reading.get(&node) == Some(token) {
                     self.reads.insert(node, *index);
                 }
@@ -283,9 +291,9 @@ where
             Event::Restore(manifest) => {
                 self.restored.insert(node, manifest.index);
                 // The state is replaced: entries beyond the snapshot are gone with the old one.
-                let kept = manifest.index;
+                let snapshot_index = manifest.index;
                 self.committed
-                    .retain(|(place, told), _| *told != node || *place <= kept);
+                    .retain(|(index, reporter), _| *reporter != node || *index <= snapshot_index);
                 self.snapshots.insert(node, (**manifest).clone());
                 let (_, members) = manifest.newest();
                 self.committed_members.insert(node, members.clone());
@@ -300,12 +308,12 @@ where
                 }
             }
             Event::Rejected { token, reason } => {
-                answered = *token;
+                completed_token = *token;
                 let reason: &Reason = reason;
                 self.rejected.insert(node, format!("{reason:?}"));
             }
         }
-        if let Some(token) = answered {
+        if let Some(token) = completed_token {
             self.waiting.remove(&token);
         }
     }
@@ -315,11 +323,11 @@ where
         self.leaders.remove(&node);
         self.newest.remove(&node);
         self.reads.remove(&node);
-        self.committed.retain(|(_, told), _| *told != node);
+        self.committed.retain(|(_, reporter), _| *reporter != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {
-        self.judge(words)
+        self.check(words)
     }
 
     fn waiting(&self) -> usize {

@@ -25,16 +25,16 @@ const BEFORE_NODES: [&str; 9] = [
 
 /// The nodes that a contract's expectation names. They must exist, or a negative expectation about
 /// them would hold vacuously.
-fn named<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
+fn named_nodes<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
     let pairs = words.windows(2).map(|pair| (pair[0], pair[1]));
-    let behind = pairs.filter(|(before, _)| BEFORE_NODES.contains(before));
-    let letter = |word: &&str| matches!(word.as_bytes(), [b'a'..=b'z']);
-    behind.map(|(_, word)| word).filter(letter)
+    let node_positions = pairs.filter(|(before, _)| BEFORE_NODES.contains(before));
+    let is_node_name = |word: &&str| matches!(word.as_bytes(), [b'a'..=b'z']);
+    node_positions.map(|(_, word)| word).filter(is_node_name)
 }
 
 impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn expect(&mut self, expect: &Expect) -> Result<(), String> {
-        let ensure = |so: bool, otherwise: String| if so { Ok(()) } else { Err(otherwise) };
+        let ensure = |condition: bool, error: String| if condition { Ok(()) } else { Err(error) };
         match expect {
             Expect::Sent(choice) => self.chosen(choice).map(|_| ()),
             Expect::NoMessage { kind, from } => {
@@ -61,34 +61,34 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 }
             }
             Expect::Disk { node, holds, text } => {
-                self.place(*node)?;
+                self.node_index(*node)?;
                 let records: Vec<_> = (self.world.typed.records(*node))
                     .filter(|(_, _, is_synced)| *is_synced)
                     .map(|(_, record, _)| plain(&format!("{record:?}")))
                     .collect();
-                let found = records.iter().any(|record| record.contains(text));
+                let is_present = records.iter().any(|record| record.contains(text));
                 ensure(
-                    found == *holds,
+                    is_present == *holds,
                     format!("on disk are: {}", records.join("; ")),
                 )
             }
             Expect::Status { node, text } => {
-                let place = self.place(*node)?;
-                let process = self.world.typed.processes[place]
+                let node_index = self.node_index(*node)?;
+                let process = self.world.typed.processes[node_index]
                     .as_ref()
                     .ok_or("it is down")?;
                 let status = plain(&format!("{:?}", process.protocol.status()));
                 ensure(status.contains(text), format!("its status is {status}"))
             }
             Expect::Up(node, up) => {
-                let place = self.place(*node)?;
+                let node_index = self.node_index(*node)?;
                 ensure(
-                    self.world.nodes[place].is_up == *up,
+                    self.world.nodes[node_index].is_up == *up,
                     "it is not".to_string(),
                 )
             }
             Expect::Blocked => {
-                let waiting = self.words.waiting();
+                let waiting = self.vocabulary.waiting();
                 let in_flight = self.next_free().len();
                 ensure(
                     waiting > 0 && in_flight == 0,
@@ -104,10 +104,10 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             }
             Expect::Contract(words) => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                for node in named(&words).filter_map(trace::node) {
-                    self.place(node)?;
+                for node in named_nodes(&words).filter_map(trace::node) {
+                    self.node_index(node)?;
                 }
-                self.words.expect(&words).ok_or_else(|| {
+                self.vocabulary.expect(&words).ok_or_else(|| {
                     step::unknown_expectation(&words, W::EXPECTATIONS, W::EXAMPLES)
                 })?
             }
@@ -120,8 +120,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         match expect {
             Expect::Contract(words) => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
-                let judged = self.words.expect(&words).is_some();
-                judged
+                let is_expectation = self.vocabulary.expect(&words).is_some();
+                is_expectation
                     .then_some(())
                     .ok_or_else(|| step::unknown_expectation(&words, W::EXPECTATIONS, W::EXAMPLES))
             }

@@ -10,7 +10,7 @@ use crate::{
             step::{Choice, Verb},
         },
         trace::{self, What},
-        world::Flight,
+        world::Packet,
     },
 };
 use alloc::{
@@ -20,22 +20,23 @@ use alloc::{
 };
 
 impl<A: Algorithm, W: Words<A>> Stage<A, W> {
-    pub(super) fn matches(flight: &Flight<A::Message>, choice: &Choice) -> bool {
-        let is = |end: Option<NodeId>, place: u16| end.is_none_or(|node| node.0 == place + 1);
-        is(choice.from, flight.from)
-            && is(choice.to, flight.to)
+    pub(super) fn matches(packet: &Packet<A::Message>, choice: &Choice) -> bool {
+        let matches_node =
+            |end: Option<NodeId>, node_index: u16| end.is_none_or(|node| node.0 == node_index + 1);
+        matches_node(choice.from, packet.from)
+            && matches_node(choice.to, packet.to)
             && choice
                 .kind
                 .as_ref()
-                .is_none_or(|kind| flight.message.kind() == kind)
+                .is_none_or(|kind| packet.message.kind() == kind)
             && (choice.text.is_empty()
-                || plain(&format!("{:?}", flight.message)).contains(&choice.text))
+                || plain(&format!("{:?}", packet.message)).contains(&choice.text))
     }
 
     /// Checks that the named nodes and message kind exist.
     pub(super) fn is_known(&self, choice: &Choice) -> Result<(), String> {
         for node in [choice.from, choice.to].into_iter().flatten() {
-            self.place(node)?;
+            self.node_index(node)?;
         }
         is_kind::<A>(choice.kind.as_deref())
     }
@@ -44,26 +45,26 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn chosen(&self, choice: &Choice) -> Result<Vec<u32>, String> {
         self.is_known(choice)?;
         let mut links = Vec::new();
-        let mut found = Vec::new();
-        for (place, flight) in self.world.typed.in_flight() {
-            if Self::matches(flight, choice) && !links.contains(&(flight.from, flight.to)) {
-                links.push((flight.from, flight.to));
-                found.push(place);
+        let mut slots = Vec::new();
+        for (slot, packet) in self.world.typed.in_flight() {
+            if Self::matches(packet, choice) && !links.contains(&(packet.from, packet.to)) {
+                links.push((packet.from, packet.to));
+                slots.push(slot);
             }
         }
-        if found.is_empty() {
+        if slots.is_empty() {
             let in_flight: Vec<_> = self
                 .world
                 .typed
                 .in_flight()
                 .iter()
-                .map(|(_, flight)| {
-                    let end = |place: u16| trace::name(NodeId(place + 1));
+                .map(|(_, packet)| {
+                    let end = |node_index: u16| trace::name(NodeId(node_index + 1));
                     format!(
                         "{}->{} {}",
-                        end(flight.from),
-                        end(flight.to),
-                        flight.message.kind()
+                        end(packet.from),
+                        end(packet.to),
+                        packet.message.kind()
                     )
                 })
                 .collect();
@@ -72,25 +73,25 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 in_flight.join(", ")
             ));
         }
-        Ok(found)
+        Ok(slots)
     }
 
     /// The message with this ID, as shown in traces and the playground.
     fn numbered(&self, id: u64) -> Result<u32, String> {
         let all = self.world.typed.in_flight();
-        let found = all.iter().find(|(_, flight)| flight.id == id);
-        found
-            .map(|(place, _)| *place)
+        let entry = all.iter().find(|(_, packet)| packet.id == id);
+        entry
+            .map(|(slot, _)| *slot)
             .ok_or_else(|| format!("message {id} is not in flight"))
     }
 
     pub(super) fn one_message(&mut self, verb: Verb, id: u64) -> Result<(), String> {
-        let place = self.numbered(id)?;
+        let slot = self.numbered(id)?;
         self.waiting.retain(|waiting| *waiting != id);
         match verb {
-            Verb::Deliver => self.deliver(place)?,
-            Verb::Drop => self.lose(place),
-            Verb::Duplicate => self.world.typed.double(place),
+            Verb::Deliver => self.deliver(slot)?,
+            Verb::Drop => self.lose(slot),
+            Verb::Duplicate => self.world.typed.double(slot),
             Verb::Hold => self.waiting.push(id),
             // Restart the message's delay, as if it had just been sent.
             Verb::Release => self.resent.push((id, self.world.now)),
@@ -103,20 +104,20 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         match verb {
             Verb::Hold => self.held.push(choice.clone()),
             Verb::Release => {
-                let held = self.held.len();
-                self.held.retain(|held| held != choice);
-                if self.held.len() == held {
+                let count_before = self.held.len();
+                self.held.retain(|hold| hold != choice);
+                if self.held.len() == count_before {
                     return Err("no `hold` step matches this one".to_string());
                 }
             }
             Verb::Deliver => {
-                for place in self.chosen(choice)? {
-                    self.deliver(place)?;
+                for slot in self.chosen(choice)? {
+                    self.deliver(slot)?;
                 }
             }
             Verb::Duplicate => {
-                for place in self.chosen(choice)? {
-                    self.world.typed.double(place);
+                for slot in self.chosen(choice)? {
+                    self.world.typed.double(slot);
                 }
             }
             Verb::Drop => {
@@ -126,73 +127,74 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                     .typed
                     .in_flight()
                     .iter()
-                    .filter(|(_, flight)| Self::matches(flight, choice))
-                    .map(|(place, _)| *place)
+                    .filter(|(_, packet)| Self::matches(packet, choice))
+                    .map(|(slot, _)| *slot)
                     .collect();
-                for place in all {
-                    self.lose(place);
+                for slot in all {
+                    self.lose(slot);
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn lose(&mut self, place: u32) {
-        if let Some(flight) = self.world.typed.take_flight(place) {
-            self.lost(&flight);
+    pub(super) fn lose(&mut self, slot: u32) {
+        if let Some(packet) = self.world.typed.take_flight(slot) {
+            self.lost(&packet);
         }
     }
 
-    pub(super) fn lost(&mut self, flight: &Flight<A::Message>) {
-        let (id, kind) = (flight.id, flight.message.kind());
-        let (from, to) = (NodeId(flight.from + 1), NodeId(flight.to + 1));
+    pub(super) fn lost(&mut self, packet: &Packet<A::Message>) {
+        let (id, kind) = (packet.id, packet.message.kind());
+        let (from, to) = (NodeId(packet.from + 1), NodeId(packet.to + 1));
         let lost = What::Lost { id, from, to, kind };
-        self.world.note(Some(usize::from(flight.from)), || lost);
+        self.world.note(Some(usize::from(packet.from)), || lost);
     }
 
-    pub(super) fn deliver(&mut self, place: u32) -> Result<(), String> {
-        if let Some(flight) = self.world.typed.take_flight(place) {
+    pub(super) fn deliver(&mut self, slot: u32) -> Result<(), String> {
+        if let Some(packet) = self.world.typed.take_flight(slot) {
             self.world.now += 100_000;
             self.world
                 .driver()
-                .arrive(flight)
+                .arrive(packet)
                 .map_err(|e| e.to_string())?;
         }
         self.settle()
     }
 
     /// Delivers a message that no step names, or drops it if its link is cut.
-    pub(super) fn carry(&mut self, place: u32) -> Result<(), String> {
-        let ends = self
+    pub(super) fn carry(&mut self, slot: u32) -> Result<(), String> {
+        let endpoints = self
             .world
             .typed
             .in_flight()
             .into_iter()
-            .find(|(at, _)| *at == place);
-        let ends = ends.map(|(_, flight)| (usize::from(flight.from), usize::from(flight.to)));
-        match ends {
-            Some((from, to)) if !self.world.network.is_open(from, to) => self.lose(place),
-            _ => self.deliver(place)?,
+            .find(|(other_slot, _)| *other_slot == slot);
+        let endpoints =
+            endpoints.map(|(_, packet)| (usize::from(packet.from), usize::from(packet.to)));
+        match endpoints {
+            Some((from, to)) if !self.world.network.is_open(from, to) => self.lose(slot),
+            _ => self.deliver(slot)?,
         }
         Ok(())
     }
 
     pub(super) fn next_free(&self) -> Vec<u32> {
-        let flights = self.world.typed.in_flight();
-        let free = |f: &Flight<A::Message>| {
-            !self.waiting.contains(&f.id) && !self.held.iter().any(|held| Self::matches(f, held))
+        let packets = self.world.typed.in_flight();
+        let free = |f: &Packet<A::Message>| {
+            !self.waiting.contains(&f.id) && !self.held.iter().any(|hold| Self::matches(f, hold))
         };
-        flights
+        packets
             .iter()
-            .filter(|(_, flight)| free(flight))
-            .map(|(place, _)| *place)
+            .filter(|(_, packet)| free(packet))
+            .map(|(slot, _)| *slot)
             .collect()
     }
 
     pub(super) fn deliver_all(&mut self) -> Result<(), String> {
         for _ in 0..STEPS {
             match self.next_free().first() {
-                Some(place) => self.carry(*place)?,
+                Some(slot) => self.carry(*slot)?,
                 None => return Ok(()),
             }
         }
@@ -206,8 +208,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         bytes: Vec<u8>,
     ) -> Result<(), String> {
         let message = A::Message::decode(bytes.into()).map_err(|e| e.to_string())?;
-        let (from, to) = (self.place(from)? as u16, self.place(to)? as u16);
-        let flight = Flight {
+        let (from, to) = (self.node_index(from)? as u16, self.node_index(to)? as u16);
+        let packet = Packet {
             is_void: false,
             id: u64::MAX,
             from,
@@ -217,7 +219,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         };
         self.world
             .driver()
-            .arrive(flight)
+            .arrive(packet)
             .map_err(|e| e.to_string())
     }
 }

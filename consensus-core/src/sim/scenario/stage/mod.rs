@@ -7,7 +7,7 @@ mod time;
 
 use super::{
     play::{Configure, Transcript, Words},
-    step::{self, Choice, Expect, Step, Who},
+    step::{self, Choice, Expect, NodeSelector, Step},
 };
 use crate::{
     Algorithm, Input, Lsn, Members, NodeId, Wire as _,
@@ -33,7 +33,7 @@ const STEPS: usize = 20_000;
 
 pub(super) struct Stage<A: Algorithm, W> {
     world: Hooked<A>,
-    words: W,
+    vocabulary: W,
     /// Sync durations and message delays while time passes.
     pace: Pace,
     /// Patterns of held messages, which move only in steps that name them.
@@ -42,7 +42,7 @@ pub(super) struct Stage<A: Algorithm, W> {
     waiting: Vec<u64>,
     /// The ID and release time of messages that were held.
     resent: Vec<(u64, u64)>,
-    chance: Chance,
+    rng: Chance,
     /// Whether syncs take their configured time. False while the cluster runs freely.
     is_timed: bool,
     /// Whether a valid final step has run, followed only by expectations.
@@ -65,7 +65,7 @@ pub(super) fn read<A: Algorithm, W: Words<A>>(
             let mut chosen = A::Options::default();
             let mut set = options.iter();
             set.try_for_each(|(name, value)| match name.as_str() {
-                REST => rest(value).map(|_| ()),
+                QUIESCE_OPTION => rest(value).map(|_| ()),
                 _ => configure(&mut chosen, name, value),
             })
         }
@@ -75,15 +75,15 @@ pub(super) fn read<A: Algorithm, W: Words<A>>(
         Step::Expect(Expect::NoMessage { kind, .. }) => is_kind::<A>(kind.as_deref()),
         Step::Expect(Expect::Contract(words)) | Step::Until(Expect::Contract(words)) => {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let judged = W::default().expect(&words).is_some();
-            judged
+            let is_expectation = W::default().expect(&words).is_some();
+            is_expectation
                 .then_some(())
                 .ok_or_else(|| step::unknown_expectation(&words, W::EXPECTATIONS, W::EXAMPLES))
         }
         Step::Contract(words) => {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let asked = W::default().request(&words).is_some();
-            asked
+            let is_request = W::default().request(&words).is_some();
+            is_request
                 .then_some(())
                 .ok_or_else(|| step::unknown(&words, W::STEPS, W::EXAMPLES))
         }
@@ -94,23 +94,28 @@ pub(super) fn read<A: Algorithm, W: Words<A>>(
 /// Checks that the message kind exists. An unknown kind is never in flight, so a mistyped step
 /// could pass unnoticed.
 fn is_kind<A: Algorithm>(kind: Option<&str>) -> Result<(), String> {
-    let known = A::Message::KINDS;
+    let known_kinds = A::Message::KINDS;
     match kind {
-        Some(kind) if !known.is_empty() && !known.contains(&kind) => Err(format!(
+        Some(kind) if !known_kinds.is_empty() && !known_kinds.contains(&kind) => Err(format!(
             "`{kind}` is not a message type of {}; choose from {}",
             A::NAME,
-            known.join(", ")
+            known_kinds.join(", ")
         )),
         _ => Ok(()),
     }
 }
 
 /// The option that enables quiescence, for any algorithm.
-const REST: &str = "rest";
+const QUIESCE_OPTION: &str = "rest";
 
 fn rest(after: &str) -> Result<u8, String> {
     let after = after.parse();
-    after.map_err(|_| format!("`{REST}` is a number of heartbeats up to {}", u8::MAX))
+    after.map_err(|_| {
+        format!(
+            "`{QUIESCE_OPTION}` is a number of heartbeats up to {}",
+            u8::MAX
+        )
+    })
 }
 
 impl<A: Algorithm, W: Words<A>> Stage<A, W> {
@@ -124,7 +129,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let members = Members::new((1..=count).map(NodeId)).map_err(|e| e.to_string())?;
         let (mut chosen, mut quiesce_after) = (A::Options::default(), None);
         for (name, value) in options {
-            if name == REST {
+            if name == QUIESCE_OPTION {
                 quiesce_after = Some(rest(value)?);
             } else {
                 configure(&mut chosen, name, value)?;
@@ -132,7 +137,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         }
         let config = WorldConfig::constant(Duration::from_millis(1), Duration::ZERO);
         let mut world = Hooked::new(World::new(1, members, chosen, config)?);
-        world.by_hand = true;
+        world.is_manual = true;
         world.typed.observe();
         world.trace = Some(Vec::new());
         world.hooks.watch = watch;
@@ -140,17 +145,17 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         world.note(None, || What::Note(line.to_string()));
         let mut stage = Self {
             world,
-            words: W::default(),
+            vocabulary: W::default(),
             pace: Pace::new(usize::from(count)),
             held: Vec::new(),
             waiting: Vec::new(),
             resent: Vec::new(),
-            chance: Chance::new(1, 1),
+            rng: Chance::new(1, 1),
             is_timed: false,
             is_ended: false,
         };
-        for place in 0..usize::from(count) {
-            stage.world.start(place).map_err(|e| e.to_string())?;
+        for node_index in 0..usize::from(count) {
+            stage.world.start(node_index).map_err(|e| e.to_string())?;
         }
         stage.settle()?;
         Ok(stage)
@@ -164,18 +169,21 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         }
     }
 
-    fn place(&self, node: NodeId) -> Result<usize, String> {
+    fn node_index(&self, node: NodeId) -> Result<usize, String> {
         self.world.members.position(node).ok_or_else(|| {
-            let known = self.world.members.iter().map(trace::name);
-            let known = known.collect::<Vec<_>>().join(", ");
-            format!("there is no node {}; there are {known}", trace::name(node))
+            let node_names = self.world.members.iter().map(trace::name);
+            let node_names = node_names.collect::<Vec<_>>().join(", ");
+            format!(
+                "there is no node {}; there are {node_names}",
+                trace::name(node)
+            )
         })
     }
 
-    fn places(&self, who: Who) -> Result<Vec<usize>, String> {
-        match who {
-            Who::One(node) => Ok(vec![self.place(node)?]),
-            Who::All => Ok((0..self.pace.disks.len()).collect()),
+    fn node_indexes(&self, targets: NodeSelector) -> Result<Vec<usize>, String> {
+        match targets {
+            NodeSelector::One(node) => Ok(vec![self.node_index(node)?]),
+            NodeSelector::All => Ok((0..self.pace.disks.len()).collect()),
         }
     }
 
@@ -200,8 +208,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 return Err("there are nodes already".to_string());
             }
             Step::Disk { who, syncs } => {
-                for place in self.places(who)? {
-                    self.pace.disks[place] = syncs;
+                for node_index in self.node_indexes(who)? {
+                    self.pace.disks[node_index] = syncs;
                 }
             }
             Step::Seed(seed) => self.seed(seed),
@@ -212,41 +220,41 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             Step::Delay(link, span) => self.delay(&link, span)?,
             Step::Lose(link, rate) => self.lose_share(&link, rate)?,
             Step::Cut(links) => self.cut(&links)?,
-            Step::Mend(links) => self.mend(&links)?,
-            Step::Pause(who) => self.pause(who)?,
-            Step::Resume(who) => self.resume(who)?,
+            Step::Mend(links) => self.heal_link(&links)?,
+            Step::Pause(targets) => self.pause(targets)?,
+            Step::Resume(targets) => self.resume(targets)?,
             Step::OneMessage(verb, id) => self.one_message(verb, id)?,
             Step::Message(verb, choice) => self.message(verb, &choice)?,
             Step::DeliverAll => self.deliver_all()?,
             Step::Inject { from, to, bytes } => self.inject(from, to, bytes)?,
-            Step::Sync(who) => {
-                let mut any = false;
-                for place in self.places(who)? {
-                    any |= self.sync(place)?;
+            Step::Sync(targets) => {
+                let mut has_synced = false;
+                for node_index in self.node_indexes(targets)? {
+                    has_synced |= self.sync(node_index)?;
                 }
-                if !any {
+                if !has_synced {
                     return Err("there is nothing to sync".to_string());
                 }
             }
             Step::SyncUpTo(node, record) => self.sync_up_to(node, Lsn(record))?,
             Step::FailSync(node) => self.fail_sync(node)?,
-            Step::Crash(who, keep) => self.crash(who, keep)?,
-            Step::Restart(who) => self.restart(who)?,
+            Step::Crash(targets, keep) => self.crash(targets, keep)?,
+            Step::Restart(targets) => self.restart(targets)?,
             Step::Wipe(node) => {
-                let place = self.place(node)?;
-                self.world.nodes[place].disk.damage = Some(crate::fault::FaultKind::Wipe);
+                let node_index = self.node_index(node)?;
+                self.world.nodes[node_index].disk.damage = Some(crate::fault::FaultKind::Wipe);
                 let text = "its disk is emptied".to_string();
-                self.world.note(Some(place), || What::Fault(text));
-                self.forget_wiped(place);
+                self.world.note(Some(node_index), || What::Fault(text));
+                self.forget_wiped(node_index);
             }
             Step::Reclaim(node) => {
-                let place = self.place(node)?;
-                let before = self.world.nodes[place].disk.last().next();
-                self.input(place, Input::Reclaim(before))?;
+                let node_index = self.node_index(node)?;
+                let before = self.world.nodes[node_index].disk.last().next();
+                self.input(node_index, Input::Reclaim(before))?;
             }
             Step::Report { lost, at } => {
-                self.place(lost)?;
-                self.input(self.place(at)?, Input::Unreachable(lost))?;
+                self.node_index(lost)?;
+                self.input(self.node_index(at)?, Input::Unreachable(lost))?;
             }
             Step::Tick { timer, node } => self.tick(&timer, node)?,
             Step::Advance(span) => self.advance(span)?,
@@ -261,33 +269,33 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             Step::Run(span) => self.run(span)?,
             Step::Elect(node) => self.elect(node)?,
             Step::Expect(expect) => return self.expect(&expect),
-            Step::Breaks(property, step) => return self.breaks(&property, *step, line),
+            Step::Breaks(property, step) => return self.expect_violation(&property, *step, line),
             Step::Contract(words) => {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
                 let (node, request) = self
-                    .words
+                    .vocabulary
                     .request(&words)
                     .ok_or_else(|| step::unknown(&words, W::STEPS, W::EXAMPLES))??;
-                let place = self.place(node)?;
-                self.input(place, Input::Request(request))?;
+                let node_index = self.node_index(node)?;
+                self.input(node_index, Input::Request(request))?;
             }
         }
         self.settle()
     }
 
-    fn input(&mut self, place: usize, input: Input<A>) -> Result<(), String> {
-        match self.world.driver().input(place, input) {
+    fn input(&mut self, node_index: usize, input: Input<A>) -> Result<(), String> {
+        match self.world.driver().input(node_index, input) {
             Ok(true) => self.settle(),
             Ok(false) => Err(format!(
                 "{} is down",
-                trace::name(self.world.nodes[place].id)
+                trace::name(self.world.nodes[node_index].id)
             )),
             Err(violation) => Err(violation.to_string()),
         }
     }
 
     /// Runs a step that must violate `property`, which the algorithm does not guarantee.
-    fn breaks(&mut self, property: &str, step: Step, line: &str) -> Result<(), String> {
+    fn expect_violation(&mut self, property: &str, step: Step, line: &str) -> Result<(), String> {
         if !A::EXPECTED.contains(&property) {
             return Err(format!(
                 "{} always promises `{property}`; it may break {:?}",
@@ -313,52 +321,52 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             for (node, event) in self
                 .world
                 .typed
-                .told
+                .recorded_events
                 .iter_mut()
-                .flat_map(|told| told.drain(..))
+                .flat_map(|events| events.drain(..))
             {
-                self.words.told(node, &event);
+                self.vocabulary.told(node, &event);
             }
-            for (node, request) in self.words.replies() {
-                let place = self.place(node)?;
+            for (node, request) in self.vocabulary.replies() {
+                let node_index = self.node_index(node)?;
                 let input = Input::Request(request);
                 self.world
                     .driver()
-                    .input(place, input)
+                    .input(node_index, input)
                     .map_err(|e| e.to_string())?;
             }
             if self
                 .world
                 .typed
-                .told
+                .recorded_events
                 .as_ref()
-                .is_some_and(|told| !told.is_empty())
+                .is_some_and(|events| !events.is_empty())
             {
                 continue;
             }
-            let Some(place) = self.next_automatic_sync() else {
+            let Some(node_index) = self.next_automatic_sync() else {
                 return Ok(());
             };
-            self.sync_automatically(place)?;
+            self.sync_automatically(node_index)?;
         }
     }
 
-    fn sync(&mut self, place: usize) -> Result<bool, String> {
-        let node = &mut self.world.nodes[place];
+    fn sync(&mut self, node_index: usize) -> Result<bool, String> {
+        let node = &mut self.world.nodes[node_index];
         if !node.is_up || !node.disk.is_dirty() {
             return Ok(false);
         }
         let upto = node.disk.start_sync();
         self.world
             .driver()
-            .sync_ended(place, upto)
+            .sync_ended(node_index, upto)
             .map_err(|e| e.to_string())?;
         Ok(true)
     }
 
     fn sync_up_to(&mut self, node: NodeId, record: Lsn) -> Result<(), String> {
-        let place = self.place(node)?;
-        let disk = &mut self.world.nodes[place].disk;
+        let node_index = self.node_index(node)?;
+        let disk = &mut self.world.nodes[node_index].disk;
         if record <= disk.synced() || record > disk.last() {
             return Err(format!(
                 "records {} to {} wait for the disk",
@@ -367,26 +375,26 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
             ));
         }
         let upto = disk.start_sync_up_to(record);
-        let ended = self.world.driver().sync_ended(place, upto);
-        ended.map_err(|e| e.to_string())
+        let result = self.world.driver().sync_ended(node_index, upto);
+        result.map_err(|e| e.to_string())
     }
 
     fn fail_sync(&mut self, node: NodeId) -> Result<(), String> {
-        let place = self.place(node)?;
-        let node = &mut self.world.nodes[place];
+        let node_index = self.node_index(node)?;
+        let node = &mut self.world.nodes[node_index];
         if !node.is_up || !node.disk.is_dirty() {
             return Err("there is nothing to sync".to_string());
         }
         node.disk.fails = true;
         // Take the harder case, in which no unsynced record survives.
-        self.world.loses = (true, false);
-        let upto = self.world.nodes[place].disk.start_sync();
+        self.world.crash_damage = (true, false);
+        let upto = self.world.nodes[node_index].disk.start_sync();
         self.world
             .driver()
-            .sync_ended(place, upto)
+            .sync_ended(node_index, upto)
             .map_err(|e| e.to_string())?;
-        self.words.crashed(self.world.nodes[place].id);
-        self.forget_wiped(place);
+        self.vocabulary.crashed(self.world.nodes[node_index].id);
+        self.forget_wiped(node_index);
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use crate::{
         disk::Keep,
         scenario::{
             play::Words,
-            step::{Expect, Link, Who},
+            step::{Expect, Link, NodeSelector},
         },
         trace::{self, What},
         world::AnyWorld as _,
@@ -21,47 +21,47 @@ use alloc::{
 use core::time::Duration;
 
 impl<A: Algorithm, W: Words<A>> Stage<A, W> {
-    pub(super) fn crash(&mut self, who: Who, keep: Keep) -> Result<(), String> {
-        for place in self.places(who)? {
-            let crashed = self.world.crash(place, Some(keep));
-            if !crashed && who != Who::All {
+    pub(super) fn crash(&mut self, targets: NodeSelector, keep: Keep) -> Result<(), String> {
+        for node_index in self.node_indexes(targets)? {
+            let crashed = self.world.crash(node_index, Some(keep));
+            if !crashed && targets != NodeSelector::All {
                 return Err("it is already down".to_string());
             }
-            self.world.nodes[place].paused = 0;
-            self.pace.syncing[place] = None;
-            self.words.crashed(self.world.nodes[place].id);
-            self.forget_wiped(place);
+            self.world.nodes[node_index].paused = 0;
+            self.pace.syncing[node_index] = None;
+            self.vocabulary.crashed(self.world.nodes[node_index].id);
+            self.forget_wiped(node_index);
         }
         Ok(())
     }
 
     /// Makes the contract forget a node's state once both its process and its disk are gone.
-    pub(super) fn forget_wiped(&mut self, place: usize) {
-        let node = &self.world.nodes[place];
+    pub(super) fn forget_wiped(&mut self, node_index: usize) {
+        let node = &self.world.nodes[node_index];
         if !node.is_up && node.disk.damage.is_some() {
-            self.words.wiped(node.id);
+            self.vocabulary.wiped(node.id);
         }
     }
 
     /// Starts a node. Returns whether it was down and is now running.
-    fn start(&mut self, place: usize) -> Result<bool, String> {
-        let started = self.world.start(place).map_err(|e| e.to_string())?;
+    fn start(&mut self, node_index: usize) -> Result<bool, String> {
+        let started = self.world.start(node_index).map_err(|e| e.to_string())?;
         if started {
-            self.words.restarted(self.world.nodes[place].id);
+            self.vocabulary.restarted(self.world.nodes[node_index].id);
         }
         Ok(started)
     }
 
-    pub(super) fn restart(&mut self, who: Who) -> Result<(), String> {
-        for place in self.places(who)? {
-            let damage = self.world.nodes[place].disk.damage;
-            let started = self.start(place)?;
+    pub(super) fn restart(&mut self, targets: NodeSelector) -> Result<(), String> {
+        for node_index in self.node_indexes(targets)? {
+            let damage = self.world.nodes[node_index].disk.damage;
+            let started = self.start(node_index)?;
             match damage {
                 Some(kind) => {
                     let text = format!("does not start: {kind}");
-                    self.world.note(Some(place), || What::Fault(text));
+                    self.world.note(Some(node_index), || What::Fault(text));
                 }
-                None if !started && who != Who::All => {
+                None if !started && targets != NodeSelector::All => {
                     return Err("it is already running".to_string());
                 }
                 None => {}
@@ -71,20 +71,20 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn tick(&mut self, timer: &str, node: NodeId) -> Result<(), String> {
-        let place = self.place(node)?;
-        let Some(process) = &mut self.world.typed.processes[place] else {
+        let node_index = self.node_index(node)?;
+        let Some(process) = &mut self.world.typed.processes[node_index] else {
             return Err("it is down".to_string());
         };
         let set: Vec<_> = process.timers.iter().map(|(_, timer)| timer).collect();
-        let found = set
+        let matching = set
             .iter()
             .find(|set| format!("{set:?}").starts_with(timer))
             .copied();
-        let Some(found) = found else {
+        let Some(matching) = matching else {
             return Err(format!("no such timer is set; the timers are {set:?}"));
         };
-        process.timers.cancel(found);
-        self.input(place, Input::Timer(found))
+        process.timers.cancel(matching);
+        self.input(node_index, Input::Timer(matching))
     }
 
     /// The earliest timer deadline in the cluster, and its node.
@@ -92,29 +92,29 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         let nodes = self.world.nodes.iter().enumerate();
         nodes
             .filter(|(_, node)| node.paused == 0)
-            .filter_map(|(place, _)| Some((self.world.next_wake(place)?, place)))
+            .filter_map(|(node_index, _)| Some((self.world.next_wake(node_index)?, node_index)))
             .min()
     }
 
     pub(super) fn advance(&mut self, span: Duration) -> Result<(), String> {
         let end = self.world.now() + span;
-        while let Some((at, place)) = self.next_timer()
-            && at <= end
+        while let Some((deadline, node_index)) = self.next_timer()
+            && deadline <= end
         {
-            self.expire(at, place)?;
+            self.expire(deadline, node_index)?;
         }
         self.world.now = end.as_nanos();
         Ok(())
     }
 
-    pub(super) fn expire(&mut self, at: Time, place: usize) -> Result<(), String> {
-        self.world.now = self.world.now.max(at.as_nanos());
+    pub(super) fn expire(&mut self, deadline: Time, node_index: usize) -> Result<(), String> {
+        self.world.now = self.world.now.max(deadline.as_nanos());
         let now = self.world.now();
-        let Some(process) = &mut self.world.typed.processes[place] else {
+        let Some(process) = &mut self.world.typed.processes[node_index] else {
             return Ok(());
         };
         match process.timers.pop(now) {
-            Some(timer) => self.input(place, Input::Timer(timer)),
+            Some(timer) => self.input(node_index, Input::Timer(timer)),
             None => Ok(()),
         }
     }
@@ -123,11 +123,11 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         self.held.clear();
         self.waiting.clear();
         self.pace.heal();
-        self.mend(&Link::ALL)?;
-        for place in 0..self.pace.disks.len() {
-            self.start(place)?;
-            if self.world.nodes[place].paused > 0 {
-                self.world.resume(place).map_err(|e| e.to_string())?;
+        self.heal_link(&Link::ALL)?;
+        for node_index in 0..self.pace.disks.len() {
+            self.start(node_index)?;
+            if self.world.nodes[node_index].paused > 0 {
+                self.world.resume(node_index).map_err(|e| e.to_string())?;
             }
         }
         self.settle()
@@ -135,7 +135,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// Runs freely. Returns true once no request is pending and nothing is in flight.
     pub(super) fn free(&mut self) -> Result<bool, String> {
-        self.move_until(|stage| stage.words.waiting() == 0 && stage.next_free().is_empty())
+        self.move_until(|stage| stage.vocabulary.waiting() == 0 && stage.next_free().is_empty())
     }
 
     /// Runs freely until the expectation holds.
@@ -152,8 +152,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn run(&mut self, span: Duration) -> Result<(), String> {
         let end = self.world.now() + span;
         let passed = |stage: &mut Self| {
-            let next = stage.next_timer().map(|(at, _)| at);
-            stage.next_free().is_empty() && next.is_none_or(|at| at > end)
+            let next = stage.next_timer().map(|(deadline, _)| deadline);
+            stage.next_free().is_empty() && next.is_none_or(|deadline| deadline > end)
         };
         if !self.move_until(passed)? {
             return Err(self.unfinished());
@@ -171,9 +171,11 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
                 return Ok(true);
             }
             let free = self.next_free();
-            match (self.chance.pick(&free), self.next_timer()) {
-                (Some(place), _) => self.carry(place)?,
-                (None, Some((at, place))) if at <= end => self.expire(at, place)?,
+            match (self.rng.pick(&free), self.next_timer()) {
+                (Some(slot), _) => self.carry(slot)?,
+                (None, Some((deadline, node_index))) if deadline <= end => {
+                    self.expire(deadline, node_index)?
+                }
                 (None, _) => return Ok(false),
             }
             self.settle()?;
@@ -183,18 +185,18 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// Delivers messages in order and fires only the timers of `node`, until it leads.
     pub(super) fn elect(&mut self, node: NodeId) -> Result<(), String> {
-        let place = self.place(node)?;
+        let node_index = self.node_index(node)?;
         let end = self.world.now() + TIMEOUT;
         for _ in 0..STEPS {
-            let process = self.world.typed.processes[place].as_ref();
+            let process = self.world.typed.processes[node_index].as_ref();
             let process = process.ok_or("it is down")?;
             if process.protocol.leader() == Some(node) {
                 return Ok(());
             }
-            let timer = self.world.next_wake(place);
+            let timer = self.world.next_wake(node_index);
             match (self.next_free().first(), timer) {
-                (Some(flight), _) => self.carry(*flight)?,
-                (None, Some(at)) if at <= end => self.expire(at, place)?,
+                (Some(slot), _) => self.carry(*slot)?,
+                (None, Some(deadline)) if deadline <= end => self.expire(deadline, node_index)?,
                 (None, _) => break,
             }
         }
@@ -204,7 +206,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn unfinished(&self) -> String {
         format!(
             "{} requests have no response and {} messages are in flight after {} messages or {TIMEOUT:?}",
-            self.words.waiting(),
+            self.vocabulary.waiting(),
             self.next_free().len(),
             STEPS
         )

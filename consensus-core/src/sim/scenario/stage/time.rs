@@ -8,10 +8,10 @@ use crate::{
         chance::{Chance, TraceHash},
         scenario::{
             play::Words,
-            step::{Link, Syncs, Who},
+            step::{Link, NodeSelector, Syncs},
         },
         trace::What,
-        world::{AnyWorld as _, Flight, World, purpose},
+        world::{AnyWorld as _, Packet, World, purpose},
     },
 };
 use alloc::{
@@ -68,15 +68,15 @@ impl Pace {
     }
 
     /// A random duration between 80 % and 120 % of `span`.
-    fn about(&self, span: u64, purpose: u64, id: u64) -> u64 {
-        let least = span - span / 5;
-        self.draw(purpose, id).within(least..=span + span / 5)
+    fn jittered(&self, span: u64, purpose: u64, id: u64) -> u64 {
+        let min = span - span / 5;
+        self.draw(purpose, id).within(min..=span + span / 5)
     }
 }
 
 /// The next event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Due {
+enum NextEvent {
     Synced(usize),
     Arrives(u64, u32),
     Timer(usize),
@@ -86,44 +86,46 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     /// Reseeds all random number generators.
     pub(super) fn seed(&mut self, seed: u64) {
         self.pace.seed = seed;
-        self.chance = Chance::new(seed, 1);
+        self.rng = Chance::new(seed, 1);
         self.world.timer_rng = Chance::new(seed, purpose::TIMER);
     }
 
     /// When a message arrives.
-    fn arrival(&self, flight: &Flight<A::Message>) -> u64 {
-        let resent = self.resent.iter().rev().find(|(id, _)| *id == flight.id);
-        let sent = resent.map_or(flight.sent, |(_, at)| *at);
-        let (span, _) = self.pace.link(flight.from.into(), flight.to.into());
-        sent + self.pace.about(span, purpose::NETWORK, flight.id)
+    fn arrival(&self, packet: &Packet<A::Message>) -> u64 {
+        let resent = self.resent.iter().rev().find(|(id, _)| *id == packet.id);
+        let sent = resent.map_or(packet.sent, |(_, sent_at)| *sent_at);
+        let (span, _) = self.pace.link(packet.from.into(), packet.to.into());
+        sent + self.pace.jittered(span, purpose::NETWORK, packet.id)
     }
 
-    fn next_due(&self) -> Option<(u64, Due)> {
+    fn next_due(&self) -> Option<(u64, NextEvent)> {
         let syncs = self.pace.syncing.iter().enumerate();
-        let syncs = syncs.filter_map(|(place, sync)| Some(((*sync)?.0, Due::Synced(place))));
+        let syncs = syncs
+            .filter_map(|(node_index, sync)| Some(((*sync)?.0, NextEvent::Synced(node_index))));
         let free = self.next_free();
-        let flights = self.world.typed.in_flight().into_iter();
-        let arrivals = flights.filter(|(place, _)| free.contains(place));
-        let arrivals =
-            arrivals.map(|(place, flight)| (self.arrival(flight), Due::Arrives(flight.id, place)));
+        let packets = self.world.typed.in_flight().into_iter();
+        let arrivals = packets.filter(|(slot, _)| free.contains(slot));
+        let arrivals = arrivals
+            .map(|(slot, packet)| (self.arrival(packet), NextEvent::Arrives(packet.id, slot)));
         let timers = self.next_timer();
-        let timers = timers.map(|(at, place)| (at.as_nanos(), Due::Timer(place)));
+        let timers =
+            timers.map(|(due_at, node_index)| (due_at.as_nanos(), NextEvent::Timer(node_index)));
         syncs.chain(arrivals).chain(timers).min()
     }
 
     /// The time until the next event, or `None` if there is none.
     pub(in crate::sim::scenario) fn idle(&self) -> Option<Duration> {
-        let (at, _) = self.next_due()?;
-        Some(Duration::from_nanos(at.saturating_sub(self.world.now)))
+        let (due_at, _) = self.next_due()?;
+        Some(Duration::from_nanos(due_at.saturating_sub(self.world.now)))
     }
 
     /// The arrival times of the messages in flight, if no step intervenes.
     pub(in crate::sim::scenario) fn arrivals(&self) -> Vec<(u64, Option<u64>)> {
         let free = self.next_free();
         let all = self.world.typed.in_flight().into_iter();
-        all.map(|(place, flight)| {
-            let moves = free.contains(&place);
-            (flight.id, moves.then(|| self.arrival(flight)))
+        all.map(|(slot, packet)| {
+            let moves = free.contains(&slot);
+            (packet.id, moves.then(|| self.arrival(packet)))
         })
         .collect()
     }
@@ -131,14 +133,14 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     pub(super) fn pass(&mut self, span: Duration) -> Result<(), String> {
         let end = self.world.now + span.as_nanos() as u64;
         self.settle()?;
-        while let Some((at, due)) = self.next_due()
-            && at <= end
+        while let Some((due_at, due)) = self.next_due()
+            && due_at <= end
         {
-            self.world.now = self.world.now.max(at);
+            self.world.now = self.world.now.max(due_at);
             match due {
-                Due::Synced(place) => self.synced(place)?,
-                Due::Arrives(id, place) => self.arrives(id, place)?,
-                Due::Timer(place) => self.expire(self.world.now(), place)?,
+                NextEvent::Synced(node_index) => self.synced(node_index)?,
+                NextEvent::Arrives(id, slot) => self.on_arrival(id, slot)?,
+                NextEvent::Timer(node_index) => self.expire(self.world.now(), node_index)?,
             }
             self.settle()?;
         }
@@ -167,84 +169,84 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         &self.world.typed
     }
 
-    fn synced(&mut self, place: usize) -> Result<(), String> {
-        match self.pace.syncing[place].take() {
+    fn synced(&mut self, node_index: usize) -> Result<(), String> {
+        match self.pace.syncing[node_index].take() {
             Some((_, upto)) => {
-                let ended = self.world.driver().sync_ended(place, upto);
-                ended.map_err(|violation| violation.to_string())
+                let result = self.world.driver().sync_ended(node_index, upto);
+                result.map_err(|violation| violation.to_string())
             }
             None => Ok(()),
         }
     }
 
-    fn arrives(&mut self, id: u64, place: u32) -> Result<(), String> {
-        let Some(flight) = self.world.typed.take_flight(place) else {
+    fn on_arrival(&mut self, id: u64, slot: u32) -> Result<(), String> {
+        let Some(packet) = self.world.typed.take_flight(slot) else {
             return Ok(());
         };
         self.resent.retain(|(resent, _)| *resent != id);
-        let (from, to) = (usize::from(flight.from), usize::from(flight.to));
+        let (from, to) = (usize::from(packet.from), usize::from(packet.to));
         let (_, rate) = self.pace.link(from, to);
         let is_lost = self.pace.draw(purpose::FAULT, id).hits(rate);
         if is_lost || !self.world.network.is_open(from, to) {
-            self.lost(&flight);
+            self.lost(&packet);
             return Ok(());
         }
-        let arrived = self.world.driver().arrive(flight);
+        let arrived = self.world.driver().arrive(packet);
         arrived.map_err(|violation| violation.to_string())
     }
 
     /// Finds a node whose disk has unsynced records and syncs on its own.
     pub(super) fn next_automatic_sync(&self) -> Option<usize> {
-        (0..self.pace.disks.len()).find(|place| {
-            let node = &self.world.nodes[*place];
-            let is_syncing = self.pace.syncing[*place].is_some();
-            let wants = node.disk.is_dirty() && (!self.is_timed || !is_syncing);
+        (0..self.pace.disks.len()).find(|node_index| {
+            let node = &self.world.nodes[*node_index];
+            let is_syncing = self.pace.syncing[*node_index].is_some();
+            let needs_sync = node.disk.is_dirty() && (!self.is_timed || !is_syncing);
             node.is_up
-                && match self.pace.disks[*place] {
+                && match self.pace.disks[*node_index] {
                     Syncs::ByHand => false,
                     Syncs::AtOnce => node.disk.is_dirty(),
-                    Syncs::Takes(_) => wants || is_syncing && !self.is_timed,
+                    Syncs::Takes(_) => needs_sync || is_syncing && !self.is_timed,
                 }
         })
     }
 
     /// Syncs a disk after its configured duration, or immediately if it has none or the cluster
     /// runs freely.
-    pub(super) fn sync_automatically(&mut self, place: usize) -> Result<(), String> {
+    pub(super) fn sync_automatically(&mut self, node_index: usize) -> Result<(), String> {
         let now = self.world.now;
-        match self.pace.disks[place] {
+        match self.pace.disks[node_index] {
             Syncs::Takes(span) if self.is_timed => {
-                let upto = self.world.nodes[place].disk.start_sync();
-                let id = upto.0 << 8 | place as u64;
-                let span = self.pace.about(span, purpose::DISK, id);
-                self.pace.syncing[place] = Some((now + span, upto));
+                let upto = self.world.nodes[node_index].disk.start_sync();
+                let id = upto.0 << 8 | node_index as u64;
+                let span = self.pace.jittered(span, purpose::DISK, id);
+                self.pace.syncing[node_index] = Some((now + span, upto));
                 Ok(())
             }
-            Syncs::Takes(_) if self.pace.syncing[place].is_some() => self.synced(place),
-            _ => self.sync(place).map(|_| ()),
+            Syncs::Takes(_) if self.pace.syncing[node_index].is_some() => self.synced(node_index),
+            _ => self.sync(node_index).map(|_| ()),
         }
     }
 
     /// The directed links that `link` selects.
-    fn each(&self, link: &Link) -> Result<Vec<(usize, usize)>, String> {
-        let ends = |end: Option<NodeId>| match end {
-            Some(node) => self.places(Who::One(node)),
-            None => self.places(Who::All),
+    fn selected_links(&self, link: &Link) -> Result<Vec<(usize, usize)>, String> {
+        let endpoints = |end: Option<NodeId>| match end {
+            Some(node) => self.node_indexes(NodeSelector::One(node)),
+            None => self.node_indexes(NodeSelector::All),
         };
-        let (from, to) = (ends(link.from)?, ends(link.to)?);
+        let (from, to) = (endpoints(link.from)?, endpoints(link.to)?);
         let pairs = from
             .iter()
             .flat_map(|from| to.iter().map(|to| (*from, *to)));
         let mut pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
-        if link.both {
-            let back: Vec<_> = pairs.iter().map(|(from, to)| (*to, *from)).collect();
-            pairs.extend(back);
+        if link.is_bidirectional {
+            let reversed: Vec<_> = pairs.iter().map(|(from, to)| (*to, *from)).collect();
+            pairs.extend(reversed);
         }
         Ok(pairs)
     }
 
     pub(super) fn delay(&mut self, link: &Link, span: Duration) -> Result<(), String> {
-        for (from, to) in self.each(link)? {
+        for (from, to) in self.selected_links(link)? {
             let count = self.pace.disks.len();
             self.pace.links[from * count + to].0 = span.as_nanos() as u64;
         }
@@ -252,7 +254,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn lose_share(&mut self, link: &Link, rate: Rate) -> Result<(), String> {
-        for (from, to) in self.each(link)? {
+        for (from, to) in self.selected_links(link)? {
             let count = self.pace.disks.len();
             self.pace.links[from * count + to].1 = rate;
         }
@@ -260,7 +262,7 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
     }
 
     pub(super) fn cut(&mut self, link: &Link) -> Result<(), String> {
-        for (from, to) in self.each(link)? {
+        for (from, to) in self.selected_links(link)? {
             if self.world.network.is_open(from, to) {
                 self.world.network.close(from, to);
             }
@@ -268,8 +270,8 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
         Ok(())
     }
 
-    pub(super) fn mend(&mut self, link: &Link) -> Result<(), String> {
-        for (from, to) in self.each(link)? {
+    pub(super) fn heal_link(&mut self, link: &Link) -> Result<(), String> {
+        for (from, to) in self.selected_links(link)? {
             self.world.network.open(from, to);
         }
         Ok(())
@@ -277,33 +279,33 @@ impl<A: Algorithm, W: Words<A>> Stage<A, W> {
 
     /// Whether the link from `from` to `to` is open.
     pub(in crate::sim::scenario) fn is_open(&self, from: NodeId, to: NodeId) -> bool {
-        match (self.place(from), self.place(to)) {
+        match (self.node_index(from), self.node_index(to)) {
             (Ok(from), Ok(to)) => self.world.network.is_open(from, to),
             _ => false,
         }
     }
 
-    pub(super) fn pause(&mut self, who: Who) -> Result<(), String> {
-        for place in self.places(who)? {
-            let node = &mut self.world.nodes[place];
+    pub(super) fn pause(&mut self, targets: NodeSelector) -> Result<(), String> {
+        for node_index in self.node_indexes(targets)? {
+            let node = &mut self.world.nodes[node_index];
             if !node.is_up || node.paused > 0 {
                 return Err("it is not running".to_string());
             }
             node.paused = 1;
             let text = "pauses".to_string();
-            self.world.note(Some(place), || What::Fault(text));
+            self.world.note(Some(node_index), || What::Fault(text));
         }
         Ok(())
     }
 
-    pub(super) fn resume(&mut self, who: Who) -> Result<(), String> {
-        for place in self.places(who)? {
-            if self.world.nodes[place].paused == 0 {
+    pub(super) fn resume(&mut self, targets: NodeSelector) -> Result<(), String> {
+        for node_index in self.node_indexes(targets)? {
+            if self.world.nodes[node_index].paused == 0 {
                 return Err("it is not paused".to_string());
             }
             let text = "goes on".to_string();
-            self.world.note(Some(place), || What::Fault(text));
-            let resumed = self.world.resume(place);
+            self.world.note(Some(node_index), || What::Fault(text));
+            let resumed = self.world.resume(node_index);
             resumed.map_err(|violation| format!("{violation}"))?;
         }
         Ok(())

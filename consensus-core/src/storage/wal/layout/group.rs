@@ -57,13 +57,13 @@ pub(in super::super) struct GroupBuffer {
 
 /// A write group that is ready to be written.
 #[derive(Debug)]
-pub(in super::super) struct Finished<'a> {
+pub(in super::super) struct EncodedGroup<'a> {
     bytes: &'a [u8],
     large: &'a [(usize, LargeAppend)],
     pub(in super::super) chain: u32,
 }
 
-impl Finished<'_> {
+impl EncodedGroup<'_> {
     /// The write group's bytes as consecutive slices.
     pub(in super::super) fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         let start_offsets =
@@ -152,7 +152,7 @@ impl GroupBuffer {
     }
 
     /// Clears the buffer after its write group is durable, and yields the large buffers for reuse.
-    pub(in super::super) fn spent(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
+    pub(in super::super) fn recycle(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.bytes.clear();
         self.inline = 0;
         let large = self.large.drain(..).map(|(_, large)| large.buffer);
@@ -166,7 +166,7 @@ impl GroupBuffer {
         offset: u64,
         sequence: u64,
         previous: u32,
-    ) -> Finished<'_> {
+    ) -> EncodedGroup<'_> {
         let length = self.length();
         self.bytes.truncate(self.inline);
         let mut tail = start(seed, offset, sequence);
@@ -198,7 +198,7 @@ impl GroupBuffer {
         self.bytes[..4].copy_from_slice(&chain.to_le_bytes());
         self.bytes
             .resize(self.inline + (align(length) - length) as usize, 0);
-        Finished {
+        EncodedGroup {
             bytes: &self.bytes,
             large: &self.large,
             chain,

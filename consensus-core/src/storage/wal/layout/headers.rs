@@ -72,7 +72,7 @@ impl Stored {
 
 /// The position of one protocol group when a segment was created, stored in the segment's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in super::super) struct Standing {
+pub(in super::super) struct GroupPosition {
     pub(in super::super) group: GroupId,
     /// The group's newest LSN in older segments.
     pub(in super::super) last: Lsn,
@@ -94,13 +94,13 @@ pub(in super::super) struct SegmentHeader {
     pub(in super::super) sequence: u64,
     /// The checksum of that write group.
     pub(in super::super) chain: u32,
-    pub(in super::super) standings: Vec<Standing>,
+    pub(in super::super) positions: Vec<GroupPosition>,
 }
 
 impl SegmentHeader {
     /// Returns the encoded header and the checksum seed for the segment's write groups.
     pub(in super::super) fn encode(&self) -> (Vec<u8>, u32) {
-        let length = SEGMENT_FIXED + HEADER_ENTRY * self.standings.len();
+        let length = SEGMENT_FIXED + HEADER_ENTRY * self.positions.len();
         let mut out = Vec::with_capacity(align(length as u64) as usize);
         out.extend_from_slice(&SEGMENT_MAGIC);
         out.extend_from_slice(&[0; 4]);
@@ -114,8 +114,8 @@ impl SegmentHeader {
         out.extend_from_slice(&self.previous_end.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
         out.extend_from_slice(&self.chain.to_le_bytes());
-        out.extend_from_slice(&(self.standings.len() as u32).to_le_bytes());
-        for position in &self.standings {
+        out.extend_from_slice(&(self.positions.len() as u32).to_le_bytes());
+        for position in &self.positions {
             out.extend_from_slice(&position.group.0.to_le_bytes());
             out.extend_from_slice(&position.last.0.to_le_bytes());
             out.extend_from_slice(&position.released.0.to_le_bytes());
@@ -128,7 +128,7 @@ impl SegmentHeader {
 
     /// The offset of the first write group.
     pub(in super::super) fn end(&self) -> u64 {
-        align((SEGMENT_FIXED + HEADER_ENTRY * self.standings.len()) as u64)
+        align((SEGMENT_FIXED + HEADER_ENTRY * self.positions.len()) as u64)
     }
 
     /// Returns the decoded header and the checksum seed for the segment's write groups.
@@ -161,9 +161,9 @@ impl SegmentHeader {
             previous_end: u64_at(bytes, 64),
             sequence: u64_at(bytes, 72),
             chain: u32_at(bytes, 80),
-            standings: standings
+            positions: standings
                 .chunks_exact(HEADER_ENTRY)
-                .map(|entry| Standing {
+                .map(|entry| GroupPosition {
                     group: GroupId(u32_at(entry, 0)),
                     last: Lsn(u64_at(entry, 4)),
                     released: Lsn(u64_at(entry, 12)),

@@ -19,8 +19,8 @@
 mod group;
 mod headers;
 
-pub(super) use group::{Finished, Frame, GroupBuffer, GroupHeader};
-pub(super) use headers::{SegmentHeader, Standing, Stored};
+pub(super) use group::{EncodedGroup, Frame, GroupBuffer, GroupHeader};
+pub(super) use headers::{GroupPosition, SegmentHeader, Stored};
 
 use std::string::String;
 
