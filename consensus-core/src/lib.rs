@@ -158,6 +158,7 @@ extern crate std;
 // 1. Core types: everything that a protocol crate needs.
 pub mod admission;
 mod application;
+mod compat;
 pub mod contract;
 mod driver;
 pub mod log;

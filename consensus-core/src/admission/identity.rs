@@ -129,6 +129,7 @@ impl OwnDisk {
 /// How a node's current disk relates to one replicated log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
+#[doc(alias = "MembershipStatus")]
 pub enum Standing {
     /// The disk bootstrapped the group. Also assumed for a peer whose release sends no standing.
     Initial,

@@ -45,12 +45,12 @@ impl Field for Tick {
 /// # use std::time::Duration;
 /// let mut clock = LogClock::default();
 /// let led = |term, led| Tick { epoch: Epoch::of_term(term), led };
-/// clock.hear(led(1, 0));
-/// clock.hear(led(1, 300));
-/// clock.hear(led(1, 300)); // a retry, because the response was lost
-/// clock.hear(led(2, 0));
-/// clock.hear(led(1, 900)); // from a deposed leader
-/// clock.hear(led(2, 50));
+/// clock.advance(led(1, 0));
+/// clock.advance(led(1, 300));
+/// clock.advance(led(1, 300)); // a retry, because the response was lost
+/// clock.advance(led(2, 0));
+/// clock.advance(led(1, 900)); // from a deposed leader
+/// clock.advance(led(2, 50));
 /// assert_eq!(clock.now(), Duration::from_millis(350));
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -72,7 +72,7 @@ impl Default for LogClock {
 
 impl LogClock {
     /// Advances the clock. Call this when the entry that contains `tick` is applied.
-    pub fn hear(&mut self, tick: Tick) {
+    pub fn advance(&mut self, tick: Tick) {
         // A leader's first tick only sets the baseline: the previous leader may already have
         // counted the time before it.
         if tick.epoch > self.last.epoch {
@@ -124,8 +124,8 @@ mod tests {
             led: leader_time,
         };
         let mut clock = LogClock::default();
-        clock.hear(tick(5));
-        clock.hear(written(&tick(9)));
+        clock.advance(tick(5));
+        clock.advance(written(&tick(9)));
         assert_eq!(clock.now(), Duration::from_millis(4));
         assert_eq!(written(&clock), clock);
     }
@@ -134,7 +134,7 @@ mod tests {
         let mut clock = LogClock::default();
         for (term, leader_time) in ticks {
             let (epoch, leader_time) = (Epoch::of_term(*term), *leader_time);
-            clock.hear(Tick {
+            clock.advance(Tick {
                 epoch,
                 led: leader_time,
             });
@@ -170,7 +170,7 @@ mod tests {
         let mut clock = LogClock::default();
         for (term, leader_time) in [(3, 0), (3, 70), (u64::MAX, 2)] {
             let epoch = Epoch::of_term(term);
-            clock.hear(Tick {
+            clock.advance(Tick {
                 epoch,
                 led: leader_time,
             });

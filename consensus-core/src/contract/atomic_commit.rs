@@ -168,6 +168,7 @@ pub enum Vote {
 
 /// Where the effect of an outcome is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "Durability")]
 pub enum Kept {
     /// In the resource's own storage. The participant may delete the transaction's records.
     Resource,

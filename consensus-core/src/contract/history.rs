@@ -62,6 +62,7 @@ impl History {
     /// Converts the history for a new group whose initial membership is `members`. The old group's
     /// membership entries become no-ops at the same indexes.
     #[must_use]
+    #[doc(alias = "with_initial_members")]
     pub fn founded_by(mut self, members: &Membership) -> Self {
         if let Some(manifest) = &mut self.snapshot {
             manifest.members = members.clone();

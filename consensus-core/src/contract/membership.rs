@@ -117,6 +117,7 @@ impl Membership {
 
     /// Whether the voters, and any outgoing voters, are non-empty, distinct and not too many.
     #[must_use]
+    #[doc(alias = "is_valid")]
     pub fn is_sound(&self) -> bool {
         let are_sound =
             |members: &[Member]| Members::new(members.iter().map(|member| member.node)).is_ok();

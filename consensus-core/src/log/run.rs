@@ -27,6 +27,7 @@ pub enum EntryKind {
 
 /// The position and kind of a run's entries, fixed once the leader has appended them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[doc(alias = "LogPosition")]
 pub struct Place {
     /// Index of the first entry.
     pub first: Index,
@@ -282,6 +283,7 @@ impl AsRef<[u8]> for Buffer {
 /// run have the same kind, so commands do not pay for a per-entry field that only no-ops and
 /// membership entries need.
 #[derive(Clone)]
+#[doc(alias = "Entries")]
 pub struct Run {
     shared: Arc<RunData>,
     skip: u32,

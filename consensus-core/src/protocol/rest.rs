@@ -84,6 +84,7 @@ pub const CHECK: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::
 /// assert!(!rest.counts(8));
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[doc(alias = "LeaderQuiescence")]
 pub struct LeaderRest {
     /// Number of consecutive heartbeats without a request.
     idle: u8,
@@ -99,6 +100,7 @@ pub struct LeaderRest {
 impl LeaderRest {
     /// Whether the leader is quiesced.
     #[must_use]
+    #[doc(alias = "is_quiescent")]
     pub const fn is_resting(&self) -> bool {
         self.is_quiescent
     }

@@ -94,6 +94,7 @@ impl Timeouts {
 
     /// The factor by which all delays are multiplied for the given round trip. At least 1.
     #[must_use]
+    #[doc(alias = "scale_factor")]
     pub fn stretch(&self, round_trip: Duration) -> f64 {
         if !self.are_stretched || self.round_trip_max.is_zero() {
             return 1.0;

@@ -31,6 +31,7 @@ fn close(slot: &Slot) {
 ///
 /// # Panics
 /// Outside a tokio runtime, or in one without timers.
+#[doc(alias = "drop_blocking")]
 pub async fn close_aside<T: Send + 'static>(value: T) -> bool {
     close_boxed(Box::new(value)).await
 }

@@ -71,7 +71,7 @@ impl ManageError {
 
     /// Whether the error is transient, so that a later retry at the same node may succeed.
     #[must_use]
-    pub const fn is_passing(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::ChangePending
@@ -224,6 +224,7 @@ pub trait Management: Sync {
 /// # Errors
 /// The first attempt's error, unless a later attempt is conclusive. [`ManageError::Impossible`] may
 /// then mean that an earlier attempt succeeded; check the membership.
+#[doc(alias = "retry_while_unknown")]
 pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     within: Duration,
     mut attempt: impl FnMut(Duration) -> F,
@@ -239,7 +240,7 @@ pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
         match attempt(remaining()).await {
             definite @ (Ok(_) | Err(ManageError::Impossible)) => return definite,
             // No other response reveals the outcome of the first attempt.
-            Err(error @ ManageError::Refused(_)) if !error.is_passing() => break,
+            Err(error @ ManageError::Refused(_)) if !error.is_transient() => break,
             Err(_) => {}
         }
     }
@@ -258,7 +259,7 @@ async fn change_with_retries<G: Management + ?Sized>(
     loop {
         let reply = group.change_members(vec![change.clone()], remaining());
         match reply.await {
-            Err(error) if error.is_passing() && PAUSE < remaining() => {
+            Err(error) if error.is_transient() && PAUSE < remaining() => {
                 rejected = Some(error);
                 sleep(PAUSE).await;
             }

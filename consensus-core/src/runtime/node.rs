@@ -547,6 +547,7 @@ impl Watch {
     /// Watches the leader and its epoch.
     #[doc(hidden)]
     #[must_use]
+    #[doc(alias = "watch_leader")]
     pub fn led(&self) -> watch::Receiver<(Epoch, Option<NodeId>)> {
         self.leadership.clone()
     }
@@ -581,6 +582,7 @@ impl Watch {
     /// Whether this node of a replicated log is quiesced, that is, not
     /// [awake](crate::Algorithm::is_awake): see [`Context::rests_after`].
     #[must_use]
+    #[doc(alias = "is_quiescent")]
     pub fn is_resting(&self) -> bool {
         self.counters.is_resting()
     }

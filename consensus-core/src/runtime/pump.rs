@@ -47,6 +47,7 @@ const HELD_BYTES_MAX: usize = 32 << 10;
 /// How long a leader that is shutting down waits for another node to take over, given the
 /// `round_trip` to the farthest node.
 #[must_use]
+#[doc(alias = "transfer_timeout")]
 pub fn hand_over_within(round_trip: Duration) -> Duration {
     Duration::from_millis(500) + 4 * round_trip
 }

@@ -10,7 +10,7 @@ use std::sync::{
 };
 
 /// A [`StateMachine`] that the node's process can read at any time, even without a leader. Start
-/// the node with one clone, and read through another with [`look`](Self::look).
+/// the node with one clone, and read through another with [`read_stale`](Self::read_stale).
 ///
 /// **Reads may be arbitrarily stale**, because a partitioned node learns of no new commands. Use
 /// this only for data that may be stale, such as service addresses. Use queries for all other
@@ -38,7 +38,7 @@ use std::sync::{
 /// let state = Shared::new(Total::default());
 /// let mut of_the_node = state.clone(); // for `ClusterDir::start`
 /// of_the_node.apply(Index(1), b"five!");
-/// assert_eq!(state.look(|total| total.0), 5);
+/// assert_eq!(state.read_stale(|total| total.0), 5);
 /// ```
 ///
 /// Create a new one for each start of a node, because an in-memory state must start empty. A node
@@ -65,7 +65,7 @@ impl<S> Shared<S> {
     /// # Panics
     /// If the state machine panicked in a command or snapshot, or rejected a snapshot. Its node has
     /// then stopped, and the state may be inconsistent.
-    pub fn look<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+    pub fn read_stale<T>(&self, read: impl FnOnce(&S) -> T) -> T {
         let state = self.state.read().ok();
         let Some(state) = state.filter(|_| !self.is_half_restored.load(Relaxed)) else {
             panic!("its node has stopped, and the state may be partly updated");
@@ -181,6 +181,6 @@ mod tests {
         let state = Shared::new(KeyValue::default());
         let damaged = [Bytes::from_static(&[0xff])];
         assert!(state.clone().restore(damaged.into_iter()).is_err());
-        state.look(|_| ());
+        state.read_stale(|_| ());
     }
 }

@@ -230,6 +230,7 @@ impl SharedDisk {
     /// # Panics
     /// While a handle of the group is in use.
     #[must_use]
+    #[doc(alias = "rewrite")]
     pub fn write_anew(&self, group: GroupId, records: &[Recovered], last: Lsn) -> Option<Lsn> {
         let mut append = Append::new(group, last.next());
         for record in records {

@@ -17,6 +17,7 @@ use std::sync::{
 /// Stores a node's snapshots and sends them to other nodes. It does the file and network I/O that
 /// this crate's runtime does not. No method except [`open`](Self::open) may block; the results of
 /// slow operations are reported through [`SnapshotReports`].
+#[doc(alias = "SnapshotStorage")]
 pub trait SnapshotKeeper: Send + Sync + 'static {
     /// Writes a snapshot to durable storage in the background, and reports [`SnapshotReport::Kept`]
     /// or [`SnapshotReport::NotKept`]. Reading `chunks` runs application code. If that panics,
@@ -85,7 +86,7 @@ impl SnapshotReports {
 
     /// Asks the service for a snapshot of its current state, for a backup. The keeper learns the
     /// result.
-    pub fn ask_for_one(&self) {
+    pub fn request_snapshot(&self) {
         self.0.is_wanted.store(true, SeqCst);
         self.wake();
     }

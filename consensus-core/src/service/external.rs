@@ -101,6 +101,7 @@ impl Resource for NoResource {
 
 /// A client's request, sent as the body of a [`Call`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "ClientRequest")]
 pub enum Ask {
     /// To the coordinator: execute this work atomically. Not retried automatically: a client that
     /// gets no response resends it, with an ID in the work that lets the resource detect the
@@ -146,6 +147,7 @@ codec! {
 
 /// The response to an [`Ask`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "ClientResponse")]
 pub enum Told {
     /// Committed. Every participant has applied the transaction or soon will.
     Committed {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 /// An operator's request to a group, sent to the node that leads it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "AdminRequest")]
 pub enum Manage {
     /// Change the membership atomically. Completes when the change is committed, no older
     /// membership takes part in decisions, and enough of the new members have all earlier entries.

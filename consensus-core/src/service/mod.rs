@@ -68,6 +68,7 @@ pub struct Call {
 /// The response to a call. There are three outcomes: executed, definitely not executed, and
 /// unknown.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[doc(alias = "Response")]
 pub enum Answer {
     /// Executed, with this result. Small results may share a buffer of a few KiB, so copy any that
     /// you keep for long.
@@ -83,6 +84,7 @@ pub enum Answer {
 /// [`SessionExpired`](Self::SessionExpired).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "Rejection")]
 pub enum Refusal {
     /// This node is not the leader. Retry on the leader, which is given if it is known.
     #[error("this node is not the leader; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} is")))]

@@ -9,6 +9,7 @@ use rand_pcg::{Pcg64, rand_core::SeedableRng as _};
 /// A seeded random number generator. Each purpose has its own stream, so that disabling one kind of
 /// fault does not change the random choices of the others.
 #[derive(Clone, Debug)]
+#[doc(alias = "Rng")]
 pub struct Chance(Pcg64);
 
 impl Chance {

@@ -20,6 +20,7 @@ pub struct TraceEvent {
 /// deliveries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "fields are named after what they hold")]
+#[doc(alias = "EventKind")]
 pub enum What {
     /// A line of a scenario, or a note of the simulator.
     Note(String),

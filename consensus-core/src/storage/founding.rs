@@ -47,6 +47,7 @@ const FILE_MAX: u64 = 4 << 20;
 /// The contents of the bootstrap file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
+#[doc(alias = "Bootstrap")]
 pub struct Founding {
     /// The protocol that uses this directory; `None` before the first start.
     pub protocol: Option<String>,
@@ -61,6 +62,7 @@ pub struct Founding {
 
 /// The initial members of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[doc(alias = "InitialMembers")]
 pub enum Founders {
     /// Not recorded yet: the next start records them.
     #[default]

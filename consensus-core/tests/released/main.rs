@@ -169,3 +169,30 @@ mod session {
         }
     }
 }
+
+#[cfg(all(feature = "runtime", feature = "sim"))]
+mod renamed_methods {
+    use consensus_core::{
+        LogClock, StateMachine, Tick,
+        runtime::{ManageError, Shared, SnapshotReports},
+        sim::MachineTest,
+    };
+
+    fn former_names<S: StateMachine + 'static>(
+        mut clock: LogClock,
+        tick: Tick,
+        reports: SnapshotReports,
+        test: MachineTest<S>,
+    ) {
+        clock.hear(tick);
+        reports.ask_for_one();
+        let _ = test.shown_by(|_| "state");
+    }
+
+    #[test]
+    fn former_names_forward() {
+        assert!(ManageError::ChangePending.is_passing());
+        assert!(!ManageError::Impossible.is_passing());
+        assert_eq!(Shared::new(7).look(|state| *state), 7);
+    }
+}

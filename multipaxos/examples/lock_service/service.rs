@@ -141,7 +141,7 @@ impl Service {
 
     fn tick(&mut self, index: u64, tick: Tick) {
         let before = self.clock;
-        self.clock.hear(tick);
+        self.clock.advance(tick);
         // Ignore a tick from a former leader: it may predate a lease that has not started.
         let (now, is_new) = (self.clock.now(), self.clock != before);
         let sessions = self.sessions.iter_mut();

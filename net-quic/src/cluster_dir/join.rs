@@ -326,7 +326,7 @@ impl ClusterDir {
             match moved.map_err(|error| error.response) {
                 Ok(_) => return Ok(()),
                 Err(source @ (ManageError::Impossible | ManageError::Refused(_)))
-                    if !source.is_passing() =>
+                    if !source.is_transient() =>
                 {
                     return Err(JoinError::Manage { node, source });
                 }

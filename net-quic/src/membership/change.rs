@@ -316,7 +316,7 @@ async fn readdress(
         let changes = vec![MemberChange::SetContext(node, to.to_string().into())];
         let left = until.saturating_duration_since(Instant::now());
         match group.change_members(changes, left).await {
-            Err(error) if error.is_passing() && Instant::now() + PAUSE < until => {
+            Err(error) if error.is_transient() && Instant::now() + PAUSE < until => {
                 sleep(PAUSE).await;
             }
             ended => return ended,

@@ -98,7 +98,7 @@ impl Backups {
         {
             return Ok(found);
         }
-        self.transfers.ask_for_one();
+        self.transfers.request_snapshot();
         loop {
             // The sender lives as long as `transfers`.
             let _ = keeps.changed().await;

@@ -235,8 +235,8 @@ impl SnapshotTransfers {
     }
 
     /// Asks the service to snapshot its current state.
-    pub(crate) fn ask_for_one(&self) {
-        self.reports.ask_for_one();
+    pub(crate) fn request_snapshot(&self) {
+        self.reports.request_snapshot();
     }
 
     fn is_sending(&self, to: NodeId) -> bool {

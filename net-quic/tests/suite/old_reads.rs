@@ -20,10 +20,10 @@ async fn the_state_of_a_node_can_be_read_when_the_others_are_gone() {
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(PATIENCE).await.unwrap();
     session.call("kept").await.unwrap();
-    let has_it = || first.look(|all| !all.0.is_empty());
+    let has_it = || first.read_stale(|all| !all.0.is_empty());
     until("node 1 has the command", has_it).await;
 
     cluster.stop(NodeId(2)).await;
     cluster.stop(NodeId(3)).await;
-    assert_eq!(first.look(|all| all.0.clone()), ["kept"]);
+    assert_eq!(first.read_stale(|all| all.0.clone()), ["kept"]);
 }

@@ -297,7 +297,7 @@ impl Store {
 
     fn tick(&mut self, revision: u64, tick: Tick) -> Outcome {
         let before = self.clock;
-        self.clock.hear(tick);
+        self.clock.advance(tick);
         let now = self.now();
         let mut expired = Vec::new();
         for (id, lease) in &mut self.leases {

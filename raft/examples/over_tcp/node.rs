@@ -172,7 +172,9 @@ impl Server {
                 body,
             } => respond(self.handle.call(client, sequence, body).await),
             Request::Peek { key } => Response::Text {
-                text: self.state.look(|Typed(store)| store.0.get(&key).cloned()),
+                text: self
+                    .state
+                    .read_stale(|Typed(store)| store.0.get(&key).cloned()),
             },
             Request::Status {} => Response::Text {
                 text: self.status(),

@@ -196,12 +196,12 @@ fn a_command_that_depends_on_hash_order_is_found_within_five_seeds() {
 fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_text() {
     let (_, text) = first_failure(Bug::HashOrderInSnapshots, 5);
     assert!(
-        text.contains("`BTreeMap`") && text.contains("`MachineTest::shown_by`"),
+        text.contains("`BTreeMap`") && text.contains("`MachineTest::compare_by`"),
         "{text}"
     );
     let test = MachineTest::new(|_| Store::with_bug(Bug::HashOrderInSnapshots), command);
     let sum = test
-        .shown_by(|store| format!("{:?}", store.words))
+        .compare_by(|store| format!("{:?}", store.words))
         .hold::<Raft>(0..20);
     assert!(sum.checks["replicas have the same state"] > 100);
 }
@@ -314,7 +314,7 @@ fn a_query_for_the_leader_is_served_as_at_a_real_node() {
 #[test]
 fn a_failure_names_the_seed_and_the_smallest_run() {
     let test = MachineTest::new(|_| Store::with_bug(Bug::SnapshotDropsAnEntry), command);
-    let test = test.shown_by(|store| format!("{:?}", store.words));
+    let test = test.compare_by(|store| format!("{:?}", store.words));
     let failed = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..5)));
     let text = *failed.unwrap_err().downcast::<String>().unwrap();
     println!("{text}");

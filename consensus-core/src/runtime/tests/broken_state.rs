@@ -22,7 +22,7 @@ impl Service<Toy> for PanickingService {
 
     fn event(&mut self, _: Time, _: CallId, _: &mut Outbox<Toy>) {
         self.is_applying = true;
-        self.reports.ask_for_one();
+        self.reports.request_snapshot();
         panic!("halfway through");
     }
 

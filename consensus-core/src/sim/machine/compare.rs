@@ -338,7 +338,7 @@ fn difference(first: &[u8], other: &[u8]) -> String {
     };
     let hint = if is_reordered(first, other) {
         "; these are the same bytes in another order. If only the snapshot's order varies, as with a `HashMap`, use a \
-         `BTreeMap`, or compare states by `MachineTest::shown_by`"
+         `BTreeMap`, or compare states by `MachineTest::compare_by`"
     } else {
         ""
     };

@@ -71,7 +71,7 @@ use std::io::Write as _;
 /// ```
 ///
 /// States are compared by their snapshot bytes, so every replica must produce them in the same
-/// order. A `HashMap` does not: use a `BTreeMap`, or [`MachineTest::shown_by`].
+/// order. A `HashMap` does not: use a `BTreeMap`, or [`MachineTest::compare_by`].
 ///
 /// [`MachineTest`] has more options.
 ///
@@ -104,7 +104,7 @@ type StateFormatter<S> = Rc<dyn Fn(&S) -> Vec<u8>>;
 /// #     Store: StateMachine + Default + std::fmt::Debug + 'static,
 /// # {
 /// MachineTest::new(|_node| Store::default(), |chance| format!("put {}", chance.below(5)).into())
-///     .shown_by(|store| format!("{store:?}"))
+///     .compare_by(|store| format!("{store:?}"))
 ///     .hold::<Raft>(0..2_000);
 /// # }
 /// ```
@@ -175,7 +175,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     /// Compares and displays states by `text`. The default, the snapshot bytes, cannot reveal data
     /// that snapshots omit, so print the whole state if possible.
     #[must_use]
-    pub fn shown_by<T: Into<Vec<u8>>>(mut self, text: impl Fn(&S) -> T + 'static) -> Self {
+    pub fn compare_by<T: Into<Vec<u8>>>(mut self, text: impl Fn(&S) -> T + 'static) -> Self {
         self.show = Rc::new(move |machine| text(machine).into());
         self
     }

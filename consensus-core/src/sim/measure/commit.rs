@@ -12,6 +12,7 @@ use core::time::Duration;
 
 /// The cost of one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[doc(alias = "Cost")]
 pub struct Bill {
     /// The outcome reported to the client.
     pub outcome: Option<Outcome>,

@@ -17,6 +17,7 @@ use core::fmt;
 
 /// A contract's scenario vocabulary: steps that make application requests, and expectations about
 /// events.
+#[doc(alias = "Vocabulary")]
 pub trait Words<A: Algorithm>: Default {
     /// The first words of its steps, for error messages.
     const STEPS: &'static str = "and the contract's own";

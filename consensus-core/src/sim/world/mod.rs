@@ -320,6 +320,7 @@ impl<A: Algorithm> World<A> {
     }
 
     /// Undoes one [`cut`](Self::cut).
+    #[doc(alias = "heal")]
     pub fn mend(&mut self, from: NodeId, to: NodeId) {
         if let Some((from, to)) = self.link(from, to) {
             self.env.network.open(from, to);
@@ -366,6 +367,7 @@ impl<A: Algorithm> World<A> {
 
     /// Events since the last call. Only after [`observe`](Self::observe), as in a
     /// [`Laboratory`](super::measure::Laboratory).
+    #[doc(alias = "take_events")]
     pub fn take_told(&mut self) -> Vec<(NodeId, A::Event)> {
         self.recorded_events
             .as_mut()

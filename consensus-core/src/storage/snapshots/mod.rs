@@ -342,6 +342,7 @@ impl SnapshotStore {
     /// # Errors
     /// On an I/O error. No partial file is left behind, even if `chunks` panics, and earlier
     /// snapshots are unaffected.
+    #[doc(alias = "store")]
     pub fn keep(
         &self,
         manifest: &Manifest,

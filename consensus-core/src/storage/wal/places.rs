@@ -35,6 +35,7 @@ pub struct RecordPlace {
 ///
 /// # Errors
 /// The [`OpenError`] with which opening the log would fail.
+#[doc(alias = "record_locations")]
 pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     places_on(&RealFileSystem, dir)
 }

@@ -127,7 +127,7 @@ fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
 async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Promote(node);
     let promoted = change_groups(client, groups, &change, PROGRESS_DELAY).await;
-    let waits = |answer: ManageError| answer.is_passing() || answer == ManageError::Unknown;
+    let waits = |answer: ManageError| answer.is_transient() || answer == ManageError::Unknown;
     match promoted {
         Err(error) if answer(&error).is_some_and(waits) => {
             crate::output::eshowln!(

@@ -68,7 +68,7 @@ impl SnapshotTransfers {
             return;
         }
         let mut keeps = self.keeps.subscribe();
-        self.ask_for_one();
+        self.request_snapshot();
         let kept = timeout(REPLACED_WITHIN, keeps.changed()).await;
         let has_failed = keeps.borrow().is_some();
         if kept.is_err() || has_failed {

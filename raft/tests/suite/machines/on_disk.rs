@@ -64,7 +64,8 @@ impl OnDisk {
                 flush,
             }
         };
-        MachineTest::on_disk(disks, command).shown_by(|on_disk| format!("{:?}", on_disk.open.store))
+        MachineTest::on_disk(disks, command)
+            .compare_by(|on_disk| format!("{:?}", on_disk.open.store))
     }
 
     fn store(&self) {

@@ -340,7 +340,7 @@ impl Replicas {
         }
         let data = |node: &NodeId| {
             let store = stores.get(&(group, *node))?;
-            Some(store.look(|store| lock(&store.state).data.clone()))
+            Some(store.read_stale(|store| lock(&store.state).data.clone()))
         };
         if let Some(other) = nodes.iter().find(|node| data(node) != data(&nodes[0])) {
             let detail = format!(

@@ -27,7 +27,7 @@ async fn remove(operator: &Client, node: NodeId) {
             match operator.remove(node, TIMEOUT).await {
                 Err(ManageError::Unknown) => may_be_done = true,
                 Err(ManageError::Impossible) if may_be_done => return,
-                Err(why) if why.is_passing() => tokio::time::sleep(PAUSE).await,
+                Err(why) if why.is_transient() => tokio::time::sleep(PAUSE).await,
                 Err(why) => panic!("node {node} is not removed: {why}"),
                 Ok(_) => return,
             }

@@ -128,7 +128,7 @@ impl<A: LogProtocol> Group<A> {
                 let to = Some(NodeId(id));
                 match self.operator.transfer_leadership(to, TIMEOUT).await {
                     Ok(_) | Err(ManageError::TransferFailed | ManageError::Unknown) => {}
-                    Err(error) if error.is_passing() => {}
+                    Err(error) if error.is_transient() => {}
                     // The node has been elected meanwhile.
                     Err(error) => assert!(leads(&self.nodes[&id]), "{error}"),
                 }

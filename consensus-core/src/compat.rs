@@ -1,0 +1,47 @@
+//! Deprecated names of released methods. Each forwards to its replacement.
+
+impl crate::LogClock {
+    /// The former name of [`advance`](Self::advance).
+    #[deprecated(note = "use `advance`")]
+    pub fn hear(&mut self, tick: crate::Tick) {
+        self.advance(tick);
+    }
+}
+
+#[cfg(feature = "runtime")]
+impl crate::runtime::ManageError {
+    /// The former name of [`is_transient`](Self::is_transient).
+    #[deprecated(note = "use `is_transient`")]
+    #[must_use]
+    pub const fn is_passing(&self) -> bool {
+        self.is_transient()
+    }
+}
+
+#[cfg(feature = "runtime")]
+impl<S> crate::runtime::Shared<S> {
+    /// The former name of [`read_stale`](Self::read_stale).
+    #[deprecated(note = "use `read_stale`")]
+    pub fn look<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+        self.read_stale(read)
+    }
+}
+
+#[cfg(feature = "runtime")]
+impl crate::runtime::SnapshotReports {
+    /// The former name of [`request_snapshot`](Self::request_snapshot).
+    #[deprecated(note = "use `request_snapshot`")]
+    pub fn ask_for_one(&self) {
+        self.request_snapshot();
+    }
+}
+
+#[cfg(feature = "sim")]
+impl<S: crate::StateMachine + 'static> crate::sim::MachineTest<S> {
+    /// The former name of [`compare_by`](Self::compare_by).
+    #[deprecated(note = "use `compare_by`")]
+    #[must_use]
+    pub fn shown_by<T: Into<alloc::vec::Vec<u8>>>(self, text: impl Fn(&S) -> T + 'static) -> Self {
+        self.compare_by(text)
+    }
+}
