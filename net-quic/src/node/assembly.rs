@@ -225,6 +225,8 @@ impl Assembly {
         context.own_disk = Some(self.own_disk);
         context.records = Some(&self.records);
         let running = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;
+        // The handshake carries one claim per node, that of group 0. Other groups check the
+        // sender's identity in each message: see `host::identity`.
         if self.group == GROUP {
             endpoint.follow_rosters(self.own_disk, running.rosters());
         }
@@ -233,6 +235,7 @@ impl Assembly {
             transfers.follow(move || Index(watch.counts().applied));
             transfers.tell_room(move || !disk.status().disk_full);
         }
+        // A leader with a full disk cannot append, and would block a group whose followers can.
         if hands_over && let Some(transfers) = &transfers {
             let full_disk = FullDisk {
                 group: self.group,

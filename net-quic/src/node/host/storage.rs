@@ -70,6 +70,8 @@ impl ReplicaStorage {
             // An interrupted removal may have left snapshots behind.
             directory.remove_snapshots()?;
         }
+        // The shared log may still hold records of a removed replica. The new replica has another
+        // identity, and must not recover those votes and entries as its own.
         records.skip_through(removed);
         Ok(Self {
             records,
