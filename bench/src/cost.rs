@@ -56,14 +56,14 @@ impl Cost {
 /// If the options are invalid, or an invariant is violated.
 pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<Cost, String> {
     let mut cluster = VirtualTime::<A, L>::with_disks(nodes, options, SYNC)?;
-    let bills = (0..TRIES).map(|_| cluster.bill());
-    let bills = bills.collect::<Result<Vec<(Duration, Counts)>, _>>()?;
-    let least = |part: fn(&Counts) -> u64| bills.iter().map(|(_, counts)| part(counts)).min();
-    let latency = bills.iter().map(|(latency, _)| *latency).min();
+    let costs = (0..TRIES).map(|_| cluster.bill());
+    let costs = costs.collect::<Result<Vec<(Duration, Counts)>, _>>()?;
+    let min_count = |part: fn(&Counts) -> u64| costs.iter().map(|(_, counts)| part(counts)).min();
+    let latency = costs.iter().map(|(latency, _)| *latency).min();
     let counts = Counts {
-        messages: least(|counts| counts.messages).unwrap_or_default(),
-        bytes: least(|counts| counts.bytes).unwrap_or_default(),
-        syncs: least(|counts| counts.syncs).unwrap_or_default(),
+        messages: min_count(|counts| counts.messages).unwrap_or_default(),
+        bytes: min_count(|counts| counts.bytes).unwrap_or_default(),
+        syncs: min_count(|counts| counts.syncs).unwrap_or_default(),
         ..Counts::default()
     };
     Ok(Cost::of(latency.unwrap_or_default(), counts))
@@ -75,15 +75,15 @@ pub fn of<A: Algorithm, L: Load<A>>(nodes: u16, options: &A::Options) -> Result<
 /// # Errors
 /// As [`of`].
 pub fn named<R: Registry>(name: &str, nodes: u16) -> Result<Option<Cost>, String> {
-    struct One(u16, Result<Option<Cost>, String>);
-    impl Visitor for One {
+    struct CostVisitor(u16, Result<Option<Cost>, String>);
+    impl Visitor for CostVisitor {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             self.1 = of::<A, L>(self.0, &A::Options::default()).map(Some);
         }
     }
-    let mut one = One(nodes, Ok(None));
-    R::named(name, &mut one);
-    one.1
+    let mut visitor = CostVisitor(nodes, Ok(None));
+    R::named(name, &mut visitor);
+    visitor.1
 }
 
 /// A row of the cost sheet: one algorithm with its default options, at one cluster size.
@@ -104,8 +104,8 @@ pub struct Row {
 /// # Errors
 /// As [`of`].
 pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
-    struct Each(Result<Vec<Row>, String>);
-    impl Visitor for Each {
+    struct SheetVisitor(Result<Vec<Row>, String>);
+    impl Visitor for SheetVisitor {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             for nodes in NODES {
                 let Ok(rows) = &mut self.0 else { return };
@@ -116,9 +116,9 @@ pub fn sheet<R: Registry>() -> Result<Vec<Row>, String> {
             }
         }
     }
-    let mut each = Each(Ok(Vec::new()));
-    R::each(&mut each);
-    each.0
+    let mut visitor = SheetVisitor(Ok(Vec::new()));
+    R::each(&mut visitor);
+    visitor.0
 }
 
 fn row<A: Algorithm, L: Load<A>>(

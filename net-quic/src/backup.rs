@@ -53,7 +53,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// Timeout for a request with a small response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a leader. Longer than an election.
-const LED_WITHIN: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause before a retry.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -204,9 +204,9 @@ pub enum BackupError {
 
 /// Whether `file` begins with `magic`. False if it cannot be read.
 fn starts_with(file: &Path, magic: [u8; 8]) -> bool {
-    let mut found = [0; 8];
-    let read = File::open(file).and_then(|mut file| file.read_exact(&mut found));
-    read.is_ok() && found == magic
+    let mut prefix = [0; 8];
+    let read = File::open(file).and_then(|mut file| file.read_exact(&mut prefix));
+    read.is_ok() && prefix == magic
 }
 
 /// Builds the error of a failed I/O operation on a backup file, for `map_err`.
@@ -218,17 +218,17 @@ fn failed(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Sna
     }
 }
 
-/// Sleeps until `written` bytes since `began` are within the rate limit.
-async fn pace(began: Instant, written: u64, options: &BackupOptions) {
+/// Sleeps until `written` bytes since `started_at` are within the rate limit.
+async fn pace(started_at: Instant, written: u64, options: &BackupOptions) {
     let due = written as f64 / options.bytes_per_second.max(1) as f64;
-    sleep_until(began + Duration::from_secs_f64(due)).await;
+    sleep_until(started_at + Duration::from_secs_f64(due)).await;
 }
 
 /// The fields of a node's status that a backup needs.
 #[derive(Debug)]
 struct NodeStatus {
     node: NodeId,
-    leads: bool,
+    is_leader: bool,
     applied: u64,
     /// Bytes of a snapshot that the node is receiving from a peer.
     received_bytes: u64,
@@ -237,7 +237,7 @@ struct NodeStatus {
     reports_version: bool,
 }
 
-fn seen(node: NodeId, status: &str) -> Result<Option<NodeStatus>, BackupError> {
+fn parse_node_status(node: NodeId, status: &str) -> Result<Option<NodeStatus>, BackupError> {
     let status: serde_json::Value = serde_json::from_str(status).unwrap_or_default();
     if shards::has_shards(&status) {
         return Err(BackupError::HasShards);
@@ -257,9 +257,9 @@ fn seen(node: NodeId, status: &str) -> Result<Option<NodeStatus>, BackupError> {
     if log.is_null() && status.get("log").is_some() && is_known {
         return Err(BackupError::NothingKept);
     }
-    let seen = log["applied"].as_u64().map(|applied| NodeStatus {
+    let parsed = log["applied"].as_u64().map(|applied| NodeStatus {
         node,
-        leads: log["role"] == "leader",
+        is_leader: log["role"] == "leader",
         applied,
         received_bytes: status["snapshots"]["receiving"]["bytes"]
             .as_u64()
@@ -267,7 +267,7 @@ fn seen(node: NodeId, status: &str) -> Result<Option<NodeStatus>, BackupError> {
         disk_full: status["disk_full"] == true,
         reports_version: status["version"].is_string(),
     });
-    Ok(seen)
+    Ok(parsed)
 }
 
 impl Client {
@@ -314,14 +314,14 @@ impl Client {
         unresponsive: &Unresponsive,
     ) -> Result<(Backup, u64), BackupError> {
         observer(BackupProgress::AwaitingLeader);
-        let within = options.patience.min(LED_WITHIN);
+        let timeout = options.patience.min(LEADER_TIMEOUT);
         let download = Download {
             client: self,
             options,
             observer,
             unresponsive,
-            from: self.acknowledged(within, unresponsive).await?,
-            tried: BTreeSet::new(),
+            from: self.acknowledged(timeout, unresponsive).await?,
+            tried_nodes: BTreeSet::new(),
         };
         download.run(target, start).await
     }
@@ -330,7 +330,7 @@ impl Client {
     /// a session, then reads the leader's applied index.
     async fn acknowledged(
         &self,
-        within: Duration,
+        timeout: Duration,
         unresponsive: &Unresponsive,
     ) -> Result<Index, BackupError> {
         let id = crate::random::bytes().map_err(|source| BackupError::Io {
@@ -338,21 +338,21 @@ impl Client {
             source,
         })?;
         let client = ClientId(u128::from_le_bytes(id));
-        let began = Instant::now();
-        let until = began + within;
+        let started_at = Instant::now();
+        let until = started_at + timeout;
         // An unresponsive node is skipped only at first, because it may have returned.
         let responsive_from = |node| {
             let is_skipped =
-                |node| unresponsive.contains(node) && began.elapsed() < RESPONSE_TIMEOUT;
+                |node| unresponsive.contains(node) && started_at.elapsed() < RESPONSE_TIMEOUT;
             let round = iter::successors(Some(node), |node| Some(self.after(*node)));
-            let found = round
+            let candidate = round
                 .take(self.nodes().count())
                 .find(|node| !is_skipped(*node));
-            found.unwrap_or(node)
+            candidate.unwrap_or(node)
         };
         let after = |node| responsive_from(self.after(node));
         let mut node = responsive_from(self.preferred().ok_or(BackupError::NoLeader)?);
-        let mut without = BTreeSet::new();
+        let mut without_log = BTreeSet::new();
         // A leader that cannot commit because its disk is full.
         let mut full: Option<NodeId> = None;
         loop {
@@ -364,20 +364,20 @@ impl Client {
                 Ok(Answer::Refused(Refusal::NotLeader(Some(leader)))) if leader != node => leader,
                 // Check the status after any response: a node without a log would reject this call
                 // forever.
-                Ok(answer) => match (self.look(node, unresponsive).await, answer) {
-                    (Ok(Some(seen)), Answer::Done(_)) if seen.leads => {
-                        return Ok(Index(seen.applied));
+                Ok(response) => match (self.fetch_status(node, unresponsive).await, response) {
+                    (Ok(Some(status)), Answer::Done(_)) if status.is_leader => {
+                        return Ok(Index(status.applied));
                     }
                     (Ok(_), Answer::Done(_)) => node,
                     // The leader may transfer leadership to a node that has space.
-                    (Ok(Some(seen)), Answer::Refused(Refusal::DiskFull)) if seen.leads => {
+                    (Ok(Some(status)), Answer::Refused(Refusal::DiskFull)) if status.is_leader => {
                         full = Some(node);
                         after(node)
                     }
                     // Other nodes may have group 0.
                     (Err(BackupError::NoGroup), _) => {
-                        without.insert(node);
-                        if self.nodes().all(|node| without.contains(&node)) {
+                        without_log.insert(node);
+                        if self.nodes().all(|node| without_log.contains(&node)) {
                             return Err(BackupError::NoGroup);
                         }
                         after(node)
@@ -389,10 +389,10 @@ impl Client {
             };
             if Instant::now() >= until {
                 if let Some(leader) = full {
-                    let why = format!("node {leader} leads, and its disk is full");
-                    return Err(BackupError::NotKept(why));
+                    let reason = format!("node {leader} leads, and its disk is full");
+                    return Err(BackupError::NotKept(reason));
                 }
-                return Err(match 2 * without.len() > self.nodes().count() {
+                return Err(match 2 * without_log.len() > self.nodes().count() {
                     true => BackupError::NoGroup,
                     false => BackupError::NoLeader,
                 });
@@ -406,14 +406,14 @@ impl Client {
     /// # Errors
     /// [`BackupError::NothingKept`] if the node has no log, and [`BackupError::NoGroup`] if it runs
     /// groups but not group 0.
-    async fn look(
+    async fn fetch_status(
         &self,
         node: NodeId,
         unresponsive: &Unresponsive,
     ) -> Result<Option<NodeStatus>, BackupError> {
         let text = self.inspect(node, RESPONSE_TIMEOUT).await;
         unresponsive.note(node, &text);
-        text.map_or(Ok(None), |text| seen(node, &text))
+        text.map_or(Ok(None), |text| parse_node_status(node, &text))
     }
 }
 
@@ -426,24 +426,25 @@ mod tests {
     };
 
     #[test]
-    fn a_node_without_a_log_is_told_from_one_that_has_just_started() {
-        let look = |status: &str| seen(NodeId(1), status);
-        let paxos = look(r#"{ "status": "Status { … }", "log": null }"#);
+    fn a_node_without_a_log_is_distinguished_from_a_starting_node() {
+        let parse_status = |status: &str| parse_node_status(NodeId(1), status);
+        let paxos = parse_status(r#"{ "status": "Status { … }", "log": null }"#);
         assert!(matches!(paxos, Err(BackupError::NothingKept)), "{paxos:?}");
         for unknown in [r#"{ "status": "", "log": null }"#, "{}", "no JSON"] {
-            assert!(matches!(look(unknown), Ok(None)), "{unknown}");
+            assert!(matches!(parse_status(unknown), Ok(None)), "{unknown}");
         }
         // Multi-group nodes.
-        let groups = look(r#"{ "groups": [{ "group": 7 }, { "group": 9 }] }"#);
+        let groups = parse_status(r#"{ "groups": [{ "group": 7 }, { "group": 9 }] }"#);
         assert!(matches!(groups, Err(BackupError::NoGroup)), "{groups:?}");
         for unknown in [
             r#"{ "groups": [{ "group": 0 }, { "group": 9 }] }"#,
             r#"{ "groups": [] }"#,
         ] {
-            assert!(matches!(look(unknown), Ok(None)), "{unknown}");
+            assert!(matches!(parse_status(unknown), Ok(None)), "{unknown}");
         }
-        let leader = look(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
-        let is_seen = matches!(&leader, Ok(Some(seen)) if seen.leads && seen.applied == 7);
+        let leader =
+            parse_status(r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#);
+        let is_seen = matches!(&leader, Ok(Some(parse_node_status)) if parse_node_status.is_leader && parse_node_status.applied == 7);
         assert!(is_seen, "{leader:?}");
     }
 
@@ -458,8 +459,8 @@ mod tests {
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
         let directory = tempfile::tempdir().unwrap();
         let (file, options) = (directory.path().join("a.backup"), BackupOptions::default());
-        let taken = operator.unwrap().backup(&file, &options).await;
-        assert!(matches!(taken, Err(BackupError::NoGroup)), "{taken:?}");
+        let result = operator.unwrap().backup(&file, &options).await;
+        assert!(matches!(result, Err(BackupError::NoGroup)), "{result:?}");
     }
 
     #[tokio::test]
@@ -476,10 +477,13 @@ mod tests {
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-        let found = operator
-            .acknowledged(LED_WITHIN, &Unresponsive::default())
+        let acknowledged = operator
+            .acknowledged(LEADER_TIMEOUT, &Unresponsive::default())
             .await;
-        assert!(matches!(found, Err(BackupError::NothingKept)), "{found:?}");
+        assert!(
+            matches!(acknowledged, Err(BackupError::NothingKept)),
+            "{acknowledged:?}"
+        );
     }
 
     /// Regression test: during a rolling upgrade, success depended on which node was the leader.
@@ -504,7 +508,7 @@ mod tests {
                 observer: &|_| {},
                 unresponsive: &Unresponsive::default(),
                 from: Index(7),
-                tried: BTreeSet::new(),
+                tried_nodes: BTreeSet::new(),
             };
             assert_eq!(download.best_source().await, Some(NodeId(source)));
         }
@@ -513,8 +517,8 @@ mod tests {
     /// Regression test: the error advised creating a new cluster when only disk space was needed.
     #[tokio::test]
     async fn a_backup_names_the_leader_whose_disk_is_full() {
-        struct Full;
-        impl Gateway for Full {
+        struct FullDisk;
+        impl Gateway for FullDisk {
             async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
                 Answer::Refused(Refusal::DiskFull)
             }
@@ -522,18 +526,18 @@ mod tests {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let node = bind(1, ca.issue(Role::Node(NodeId(1))).unwrap());
         let status = r#"{ "status": "…", "log": { "role": "leader", "applied": 7 } }"#;
-        node.serve(Full, || status.into());
+        node.serve(FullDisk, || status.into());
         let addresses = [(NodeId(1), node.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
-        let found = operator
+        let acknowledged = operator
             .unwrap()
             .acknowledged(Duration::ZERO, &Unresponsive::default())
             .await;
-        let names = |why: &str| why.contains("node 1 leads, and its disk is full");
+        let names = |reason: &str| reason.contains("node 1 leads, and its disk is full");
         assert!(
-            matches!(&found, Err(BackupError::NotKept(why)) if names(why)),
-            "{found:?}"
+            matches!(&acknowledged, Err(BackupError::NotKept(why)) if names(why)),
+            "{acknowledged:?}"
         );
     }
 }

@@ -150,8 +150,8 @@ impl Client {
         &self,
         timeout: Duration,
     ) -> Result<ChecksumReport, CompareError> {
-        let until = deadline::within(timeout);
-        let leader_deadline = deadline::within(timeout.min(LEADER_TIMEOUT));
+        let until = deadline::from_now(timeout);
+        let leader_deadline = deadline::from_now(timeout.min(LEADER_TIMEOUT));
         self.check_support(leader_deadline).await?;
         let index = self
             .commit_checksum(Command::Compute, leader_deadline)
@@ -167,7 +167,7 @@ impl Client {
         if let Some((node, value)) = report.majority() {
             // Only the nodes' metrics depend on this command; the report is valid without it.
             let command = Command::Compare(Reference::of_majority(index, node, value));
-            let until = deadline::within(LEADER_TIMEOUT);
+            let until = deadline::from_now(LEADER_TIMEOUT);
             if let Err(error) = self.commit_checksum(command, until).await {
                 tracing::warn!("the replicas were not sent the majority's checksum: {error}");
             }

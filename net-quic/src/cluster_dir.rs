@@ -176,23 +176,26 @@ impl ClusterDir {
             dir: self.dir.clone(),
             source,
         };
-        let making = Self {
+        let staging = Self {
             dir: naming::unfinished(&self.dir),
             ..self.clone()
         };
         // It holds all keys and data, so only its owner may read it.
         let mut private = fs::DirBuilder::new();
-        let made = private.recursive(true).mode(0o700).create(&making.dir);
-        made.map_err(failed)?;
-        let filled = making.fill().map_err(E::from).and_then(|()| seed(&making));
-        let named = filled.and_then(|()| match naming::rename(&making.dir, &self.dir) {
-            Err(_) if self.dir.exists() && making.dir.exists() => Ok(false),
-            named => Ok(named.map(|()| true).map_err(failed)?),
+        let created = private.recursive(true).mode(0o700).create(&staging.dir);
+        created.map_err(failed)?;
+        let filled = staging
+            .fill()
+            .map_err(E::from)
+            .and_then(|()| seed(&staging));
+        let renamed = filled.and_then(|()| match naming::rename(&staging.dir, &self.dir) {
+            Err(_) if self.dir.exists() && staging.dir.exists() => Ok(false),
+            renamed => Ok(renamed.map(|()| true).map_err(failed)?),
         });
-        if !matches!(named, Ok(true)) {
-            let _ = fs::remove_dir_all(&making.dir);
+        if !matches!(renamed, Ok(true)) {
+            let _ = fs::remove_dir_all(&staging.dir);
         }
-        named
+        renamed
     }
 
     /// Creates all certificates and data directories.
@@ -216,7 +219,7 @@ impl ClusterDir {
         // Record all disk IDs now, so that no node has to trust the first disk that it meets.
         for node in self.addresses.keys() {
             let dir = self.data(*node);
-            let written = node::found(&dir, &disks);
+            let written = node::write_initial_members(&dir, &disks);
             written.map_err(|source| ClusterDirError::Io { dir, source })?;
         }
         Ok(())
@@ -264,12 +267,14 @@ impl ClusterDir {
         nodes.extend(self.all_joined());
         nodes.extend(self.contacts.clone());
         let client = Client::connect(nodes, &identity, Limits::default(), None)?;
-        let (ends, owner) = client.certificate();
+        let (expiry, owner) = client.certificate();
         let cluster = self.clone();
         let revoked = Connector::revoked;
         let reload: renewal::Reload<Connector> =
             |client, identity| Box::pin(async { client.reload(identity) });
-        tokio::spawn(renewal::watch(cluster, role, ends, owner, revoked, reload));
+        tokio::spawn(renewal::watch(
+            cluster, role, expiry, owner, revoked, reload,
+        ));
         Ok(client)
     }
 
@@ -516,18 +521,21 @@ mod tests {
     fn a_directory_with_a_trailing_slash_is_created() {
         let temp = tempfile::tempdir().unwrap();
         let parent = temp.path().join("parent");
-        let named = parent.join("cluster/");
+        let with_trailing_slash = parent.join("cluster/");
         let addresses = ["127.0.0.1:1".parse().unwrap()];
-        let cluster = ClusterDir::open_or_create(&named, &addresses).unwrap();
+        let cluster = ClusterDir::open_or_create(&with_trailing_slash, &addresses).unwrap();
         assert!(cluster.data(NodeId(1)).is_dir());
         let names = || fs::read_dir(&parent).unwrap().map(|entry| entry.unwrap());
         assert_eq!(names().count(), 1, "nothing is left beside it");
 
         // A directory that has appeared meanwhile is kept.
-        let before = fs::read(named.join("ca.pem")).unwrap();
+        let before = fs::read(with_trailing_slash.join("ca.pem")).unwrap();
         let created = cluster.create(|_| Ok::<_, ClusterDirError>(()));
         assert!(!created.unwrap());
-        assert_eq!(fs::read(named.join("ca.pem")).unwrap(), before);
+        assert_eq!(
+            fs::read(with_trailing_slash.join("ca.pem")).unwrap(),
+            before
+        );
         assert_eq!(names().count(), 1);
     }
 }

@@ -7,11 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The sibling of `path` whose name has the suffix `ending`. A trailing slash is ignored, or the
+/// The sibling of `path` whose name has the suffix `suffix`. A trailing slash is ignored, or the
 /// result would be inside `path`.
-pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn sibling(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.components().collect::<PathBuf>().into_os_string();
-    name.push(ending);
+    name.push(suffix);
     name.into()
 }
 
@@ -19,7 +19,7 @@ pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
 /// may have the same process ID.
 pub(crate) fn unfinished(path: &Path) -> PathBuf {
     let suffix: u64 = rand::RngExt::random(&mut crate::random::generator());
-    beside(path, &format!(".new-{suffix:016x}"))
+    sibling(path, &format!(".new-{suffix:016x}"))
 }
 
 /// Durably renames `from` to its sibling `to`.

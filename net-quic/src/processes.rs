@@ -32,11 +32,11 @@ const NON_EPHEMERAL_PORTS: Range<u32> = 10_000..32_000;
 /// If too few ports are free.
 #[must_use]
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    static ASKED: AtomicU32 = AtomicU32::new(0);
+    static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
     // Concurrent test processes start at different ports.
     let first = std::process::id().wrapping_mul(499);
-    let any = NON_EPHEMERAL_PORTS.filter_map(|_| {
-        let number = first.wrapping_add(ASKED.fetch_add(1, Relaxed));
+    let candidates = NON_EPHEMERAL_PORTS.filter_map(|_| {
+        let number = first.wrapping_add(NEXT_OFFSET.fetch_add(1, Relaxed));
         let port = NON_EPHEMERAL_PORTS.start
             + number % (NON_EPHEMERAL_PORTS.end - NON_EPHEMERAL_PORTS.start);
         let port = u16::try_from(port).expect("a port");
@@ -44,7 +44,7 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
         UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()
     });
-    let sockets = any.take(count);
+    let sockets = candidates.take(count);
     let address = |socket: UdpSocket| socket.local_addr().expect("a bound socket has one");
     let addresses: Vec<_> = sockets.map(address).collect();
     assert_eq!(addresses.len(), count, "no port is free");
@@ -90,16 +90,16 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     let output = build.stderr(Stdio::inherit()).output();
     let output = output.expect("cargo can be run");
     assert!(output.status.success(), "{name} cannot be built");
-    let told = executable(&String::from_utf8_lossy(&output.stdout), name);
-    told.expect("cargo says where it has put an example")
+    let reported_path = executable(&String::from_utf8_lossy(&output.stdout), name);
+    reported_path.expect("cargo says where it has put an example")
 }
 
 /// Finds an example's path in the output of `cargo build --message-format=json`.
 fn executable(printed: &str, name: &str) -> Option<PathBuf> {
     printed.lines().find_map(|line| {
         let message: Value = serde_json::from_str(line).ok()?;
-        let is_it = message["target"]["name"] == name;
-        let path = message["executable"].as_str().filter(|_| is_it)?;
+        let is_match = message["target"]["name"] == name;
+        let path = message["executable"].as_str().filter(|_| is_match)?;
         Some(PathBuf::from(path))
     })
 }
@@ -228,11 +228,11 @@ impl Processes {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The example's command line, followed by the arguments `words`.
+    /// The example's command line, followed by `args`.
     #[must_use]
-    pub fn command(&self, words: &[&str]) -> Command {
+    pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.example);
-        command.arg(&self.dir).arg(&self.addresses).args(words);
+        command.arg(&self.dir).arg(&self.addresses).args(args);
         command
     }
 
@@ -279,8 +279,8 @@ impl Processes {
     ///
     /// # Panics
     /// If it cannot be started, or its output is not UTF-8.
-    pub fn ask(&self, words: &[&str]) -> Result<String, String> {
-        let output = self.command(words).output().expect("it runs");
+    pub fn ask(&self, args: &[&str]) -> Result<String, String> {
+        let output = self.command(args).output().expect("it runs");
         let text = |bytes| String::from_utf8(bytes).expect("clients print text");
         if output.status.success() {
             Ok(text(output.stdout).trim().to_owned())
@@ -294,8 +294,8 @@ impl Processes {
     /// # Panics
     /// If it cannot be started.
     #[must_use]
-    pub fn listen(&self, words: &[&str]) -> Listening {
-        let mut command = self.command(words);
+    pub fn listen(&self, args: &[&str]) -> Listening {
+        let mut command = self.command(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = Process::spawn(&mut command);
         let output = child.stdout.take().expect("it is piped");
@@ -364,11 +364,14 @@ mod tests {
 
     #[test]
     fn an_example_is_found_from_where_any_cargo_puts_tests() {
-        let found = |test: &str| built(Path::new(test), "counter");
+        let example_path = |test: &str| built(Path::new(test), "counter");
         let example = Some(PathBuf::from("/build/t/debug/examples/counter"));
-        assert_eq!(found("/build/t/debug/deps/suite-1f"), example);
-        assert_eq!(found("/build/t/debug/build/raft/1f/out/suite-1f"), example);
-        assert_eq!(found("/t/suite-1f"), None);
+        assert_eq!(example_path("/build/t/debug/deps/suite-1f"), example);
+        assert_eq!(
+            example_path("/build/t/debug/build/raft/1f/out/suite-1f"),
+            example
+        );
+        assert_eq!(example_path("/t/suite-1f"), None);
     }
 
     #[test]

@@ -29,9 +29,9 @@ const SNAPSHOT_BYTES: usize = 16 << 10;
 /// thread would go unnoticed; one per core would be too many for concurrent tests.
 const THREADS: usize = 2;
 /// Longer than an election on the busiest machine.
-const LEADS_WITHIN: Duration = Duration::from_secs(60);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a hung application may delay the end of the test.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the state machine for a start of a node.
 type NewState<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
@@ -149,7 +149,8 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
             .runtime()
             .spawn(async move { dir.start_with(settings, dir.log_limits(), state).await });
         let started = started.await.expect("a start does not panic");
-        let started = started.unwrap_or_else(|why| panic!("node {node}: {}", crate::explain(&why)));
+        let started =
+            started.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
         self.nodes.insert(node, started);
     }
 
@@ -163,7 +164,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         let running = self.take(node);
         let stopped = self.runtime().spawn(running.shutdown()).await;
         let stopped = stopped.expect("a shutdown does not panic");
-        stopped.unwrap_or_else(|why| panic!("node {node}: {}", crate::explain(&why)));
+        stopped.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
     }
 
     /// Waits until a node stops by itself, for a test that expects this. Its data is kept.
@@ -177,9 +178,9 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
         let running = self.nodes.get_mut(&node);
         let running = running.unwrap_or_else(|| panic!("node {node} does not run"));
         // Remove the node only afterwards, because the caller may cancel this future.
-        let ended = running.wait().await;
+        let result = running.wait().await;
         drop(self.take(node));
-        ended
+        result
     }
 
     fn take(&mut self, node: NodeId) -> ReplicaNode<A> {
@@ -214,21 +215,24 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     /// # Panics
     /// If there is no leader within a minute.
     pub async fn leader(&self) -> NodeId {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let leaderships = self.nodes.values().map(|node| node.progress().leadership);
-            let newest = leaderships.max_by_key(|known| known.epoch);
+            let newest = leaderships.max_by_key(|leadership| leadership.epoch);
             // Followers may still name a former leader that has been restarted since.
-            let leads = |id: &NodeId| {
+            let is_leader = |id: &NodeId| {
                 let node = self.nodes.get(id);
                 node.is_some_and(|node| Some(node.progress().leadership) == newest)
             };
-            if let Some(leader) = newest.and_then(|known| known.leader).filter(leads) {
+            if let Some(leader) = newest
+                .and_then(|leadership| leadership.leader)
+                .filter(is_leader)
+            {
                 return leader;
             }
             let running = self.nodes.keys();
             assert!(
-                began.elapsed() < LEADS_WITHIN,
+                started_at.elapsed() < LEADER_TIMEOUT,
                 "no node leads; these run: {running:?}"
             );
             sleep(Duration::from_millis(1)).await;
@@ -240,9 +244,9 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
 fn catch_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
     let applied = |node: &ReplicaNode<A>| node.progress().applied;
     let all = nodes.values().map(applied).max().unwrap_or_default();
-    let began = Instant::now();
+    let started_at = Instant::now();
     for node in nodes.values() {
-        while applied(node) < all && !has_ended(node) && began.elapsed() < ENDS_WITHIN {
+        while applied(node) < all && !has_ended(node) && started_at.elapsed() < SHUTDOWN_TIMEOUT {
             thread::sleep(Duration::from_millis(1));
         }
     }
@@ -250,20 +254,20 @@ fn catch_up<A: LogProtocol>(nodes: &BTreeMap<NodeId, ReplicaNode<A>>) {
 
 /// Whether a node's application has stopped.
 fn has_ended<A: LogProtocol>(node: &ReplicaNode<A>) -> bool {
-    let beyond = node.watch().wait_until_applied(Index(u64::MAX));
-    unconstrained(beyond).now_or_never().is_some()
+    let never_applied = node.watch().wait_until_applied(Index(u64::MAX));
+    unconstrained(never_applied).now_or_never().is_some()
 }
 
 /// The failure that stopped a node. `None` while it runs.
 fn failure<A: LogProtocol>(node: &mut ReplicaNode<A>) -> Option<NodeError> {
-    let ends = has_ended(node);
-    let began = Instant::now();
+    let exit = has_ended(node);
+    let started_at = Instant::now();
     loop {
-        if let Some(ended) = unconstrained(node.node.stopped()).now_or_never() {
-            return ended.err();
+        if let Some(result) = unconstrained(node.node.stopped()).now_or_never() {
+            return result.err();
         }
         // The application stops first, and the node reports the reason only after closing its disk.
-        if !ends || began.elapsed() > ENDS_WITHIN {
+        if !exit || started_at.elapsed() > SHUTDOWN_TIMEOUT {
             return None;
         }
         thread::sleep(Duration::from_millis(1));
@@ -278,16 +282,17 @@ impl<A: LogProtocol, S> Drop for TestCluster<A, S> {
         }
         let mut failures = Vec::new();
         for (id, node) in &mut self.nodes {
-            if let Some(why) = failure(node) {
-                failures.push(format!("node {id}: {}", crate::explain(&why)));
+            if let Some(reason) = failure(node) {
+                failures.push(format!("node {id}: {}", crate::explain(&reason)));
             }
         }
         self.nodes.clear();
         let runtime = self.runtime.take();
         // Wait for the disks to close. That needs a thread, because tokio forbids blocking on a
         // runtime's shutdown inside a task.
-        let ending = thread::spawn(|| runtime.map(|runtime| runtime.shutdown_timeout(ENDS_WITHIN)));
-        let _ = ending.join();
+        let shutdown_thread =
+            thread::spawn(|| runtime.map(|runtime| runtime.shutdown_timeout(SHUTDOWN_TIMEOUT)));
+        let _ = shutdown_thread.join();
 
         if !failures.is_empty() {
             let failures = failures.join("\n");

@@ -53,33 +53,33 @@ pub(crate) enum Opening {
 
 /// Runs `playground`.
 pub(crate) fn run(flags: &PlaygroundFlags) -> anyhow::Result<u8> {
-    let usual = || target().join("playground.html");
-    let file = flags.file.clone().unwrap_or_else(usual);
+    let default_path = || target().join("playground.html");
+    let file = flags.file.clone().unwrap_or_else(default_path);
     write(&file, &Opening::Usual)?;
     Ok(DONE)
 }
 
 /// Writes a page, and prints its path.
-pub(crate) fn write(file: &Path, opening: &Opening) -> anyhow::Result<()> {
-    let page = page(&root(), opening)?;
-    let cannot = || format!("cannot write {}", file.display());
+pub(crate) fn write(file: &Path, initial_view: &Opening) -> anyhow::Result<()> {
+    let page = page(&root(), initial_view)?;
+    let write_error = || format!("cannot write {}", file.display());
     if let Some(directory) = file.parent() {
         fs::create_dir_all(directory)
-            .with_context(cannot)
+            .with_context(write_error)
             .map_err(refused)?;
     }
     bench::report::write(file, &page).map_err(refused)?;
-    let whole = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    let absolute = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     crate::output::eshowln!(
         "wrote {} ({:.2} MB): open it in a browser",
-        whole.display(),
+        absolute.display(),
         page.len() as f64 / 1e6
     );
     Ok(())
 }
 
 /// The page as one text.
-fn page(root: &Path, opening: &Opening) -> anyhow::Result<String> {
+fn page(root: &Path, initial_view: &Opening) -> anyhow::Result<String> {
     let directory = root.join("xtask/playground/page");
     let part = |name: &str| {
         let file = directory.join(name);
@@ -88,12 +88,12 @@ fn page(root: &Path, opening: &Opening) -> anyhow::Result<String> {
             .map_err(refused)
     };
     let scripts: Vec<String> = SCRIPTS.into_iter().map(part).collect::<Result<_, _>>()?;
-    let stories = crate::scenario::stories(root)?;
+    let scenarios = crate::scenario::stories(root)?;
     let program = fs::read(program(root)?).map_err(refused)?;
     let parts = [
         ("/*style*/", part("style.css")?),
-        ("/*stories*/", json(&stories)?),
-        ("/*start*/", json(opening)?),
+        ("/*stories*/", json(&scenarios)?),
+        ("/*start*/", json(initial_view)?),
         ("/*program*/", BASE64_STANDARD.encode(compressed(&program)?)),
         ("/*script*/", scripts.concat()),
     ];
@@ -104,9 +104,9 @@ fn page(root: &Path, opening: &Opening) -> anyhow::Result<String> {
 fn assemble(frame: &str, parts: &[(&str, String)]) -> String {
     let mut page = String::new();
     let mut rest = frame;
-    for (mark, part) in parts {
+    for (placeholder, part) in parts {
         // Inserted text is not searched again: it may contain the placeholders of other parts.
-        if let Some((before, after)) = rest.split_once(mark) {
+        if let Some((before, after)) = rest.split_once(placeholder) {
             page.push_str(before);
             page.push_str(part);
             rest = after;
@@ -166,12 +166,12 @@ fn program(root: &Path) -> anyhow::Result<PathBuf> {
 /// Whether the toolchain has the standard library for WebAssembly.
 fn has_target() -> bool {
     let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    let asked = Command::new(rustc)
+    let result = Command::new(rustc)
         .args(["--print", "target-libdir", "--target", TARGET])
         .output();
-    asked.is_ok_and(|answer| {
-        let directory = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
-        answer.status.success() && Path::new(&directory).is_dir()
+    result.is_ok_and(|output| {
+        let directory = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        output.status.success() && Path::new(&directory).is_dir()
     })
 }
 
@@ -182,13 +182,13 @@ mod tests {
     #[test]
     fn parts_replace_their_placeholders_and_close_no_element() {
         let frame = "<style>/*style*/</style><script>/*start*/</script>";
-        let opening = Opening::Scenario {
+        let initial_view = Opening::Scenario {
             name: "x".to_owned(),
             title: "</script>/*start*/".to_owned(),
             algorithms: vec!["raft".to_owned()],
             text: String::new(),
         };
-        let start = json(&opening).expect("it is plain");
+        let start = json(&initial_view).expect("it is plain");
         let parts = [
             ("/*style*/", "/*start*/".to_owned()),
             ("/*start*/", start.clone()),

@@ -241,7 +241,7 @@ fn show(scenario: &Scenario, transcript: &Transcript, flags: &ScenarioFlags) {
         crate::output::showln!("ok     {:44} {}", scenario.name, scenario.title());
         return;
     }
-    let annotated = told::told(
+    let annotated = told::annotate(
         &scenario.script,
         scenario.stage.name,
         &transcript.to_string(),

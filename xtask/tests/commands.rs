@@ -23,16 +23,16 @@ mod studies;
 #[path = "commands/whole_node.rs"]
 mod whole_node;
 
-fn xtask(words: &[&str]) -> Output {
+fn xtask(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(words)
+        .args(args)
         .env_remove("RUST_LOG")
         .output()
         .expect("it can be run")
 }
 
-/// The output of a `cluster --json` whose costs are known. They are not when the machine has
-/// stalled a node just as it was asked for its counters: only then is a successful run repeated.
+/// The output of a `cluster --json` whose costs are known. Costs are unknown if the machine stalled
+/// a node while its counters were read; only then is a successful run repeated.
 fn with_costs(mut cluster: impl FnMut() -> Output) -> Output {
     for _ in 0..2 {
         let output = cluster();
@@ -64,10 +64,10 @@ impl TestDir {
         link.to_str().expect("the path is text").to_owned()
     }
 
-    /// A shell script in place of `ssh`: `does` finds the name of the machine in `$1`, and the command for it in `$2`.
-    fn ssh(&self, does: &str) -> PathBuf {
+    /// A shell script in place of `ssh`: `prelude` finds the name of the machine in `$1`, and the command for it in `$2`.
+    fn ssh(&self, prelude: &str) -> PathBuf {
         let ssh = self.path().join("ssh");
-        let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{does}\n");
+        let script = format!("#!/bin/sh\nwhile [ $# -gt 2 ]; do shift; done\n{prelude}\n");
         fs::write(&ssh, script).expect("the test directory is writable");
         fs::set_permissions(&ssh, fs::Permissions::from_mode(0o700)).expect("it is ours");
         ssh
@@ -97,7 +97,7 @@ fn nodes_of(parent: u32) -> Vec<String> {
 #[test]
 fn invalid_input_gives_one_line_and_status_2() {
     let empty = TestDir::new();
-    for words in [
+    for args in [
         &["cluster", "--nodes", "0"][..],
         &["cluster", "--algorithm", "viewstamped"],
         &["cluster", "--link", "planet=aws5", "--nodes", "6"],
@@ -120,7 +120,7 @@ fn invalid_input_gives_one_line_and_status_2() {
         &["sim", "--faults", "melt"],
         &["sim", "--trace"],
         &["sim", "--first-seed", "18446744073709551615"],
-        // Before anything is simulated.
+        // This must be rejected before the simulation starts.
         &[
             "sim",
             "--algorithm",
@@ -148,12 +148,12 @@ fn invalid_input_gives_one_line_and_status_2() {
         &["node", "--config", "/no/such/file"],
         &["no-such-command"],
     ] {
-        let output = xtask(words);
-        let said = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{words:?}: {said}");
-        assert_eq!(said.lines().count(), 1, "{words:?}: {said}");
-        assert!(said.starts_with("error: "), "{words:?}: {said}");
-        assert_eq!(text(&output.stdout), "", "{words:?}");
+        let output = xtask(args);
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{args:?}: {stderr}");
+        assert_eq!(stderr.lines().count(), 1, "{args:?}: {stderr}");
+        assert!(stderr.starts_with("error: "), "{args:?}: {stderr}");
+        assert_eq!(text(&output.stdout), "", "{args:?}");
     }
 }
 
@@ -167,16 +167,16 @@ fn a_reader_that_has_seen_enough_ends_a_command_quietly() {
         .expect("it can be run");
     drop(command.stdout.take());
     let output = command.wait_with_output().expect("it exits");
-    let said = text(&output.stderr);
-    assert!(output.status.success(), "{said}");
-    assert!(!said.contains("panicked"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(!stderr.contains("panicked"), "{stderr}");
 }
 
 #[test]
 fn certificates_are_made_once_and_a_key_that_others_read_is_rejected() {
     let directory = TestDir::new();
-    let made = xtask(&["certs", directory.text(), "--nodes", "2"]);
-    assert!(made.status.success(), "{}", text(&made.stderr));
+    let created = xtask(&["certs", directory.text(), "--nodes", "2"]);
+    assert!(created.status.success(), "{}", text(&created.stderr));
     for name in [
         "ca.pem",
         "node-1.pem",
@@ -209,8 +209,8 @@ address = "127.0.0.1:1"
     assert_eq!(unformatted.status.code(), Some(2));
     let formatted = xtask(&["node", "--config", config, "--format"]);
     assert!(formatted.status.success(), "{}", text(&formatted.stderr));
-    let whole = xtask(&["wal", directory.path().join("data").to_str().expect("text")]);
-    assert!(whole.status.success(), "{}", text(&whole.stderr));
+    let wal_output = xtask(&["wal", directory.path().join("data").to_str().expect("text")]);
+    assert!(wal_output.status.success(), "{}", text(&wal_output.stderr));
 
     let key = directory.path().join("node-1.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
@@ -249,8 +249,8 @@ fn a_range_of_seeds_begins_at_the_first_seed_and_includes_the_operator() {
     };
     let events = |run: &serde_json::Value| run["events"].as_u64().expect("a number");
     let range = run(&["--first-seed", "700", "--seeds", "2"]);
-    let each = ["700", "701"].map(|seed| events(&run(&["--seed", seed])));
-    assert_eq!(events(&range), each[0] + each[1]);
+    let per_seed = ["700", "701"].map(|seed| events(&run(&["--seed", seed])));
+    assert_eq!(events(&range), per_seed[0] + per_seed[1]);
     assert!(
         range["operator"]["disks_lost"].as_u64() > Some(0),
         "{range}"
@@ -296,25 +296,30 @@ fn a_seed_replays_to_the_same_trace() {
             .map(str::to_owned)
             .collect()
     };
-    let (one, other) = (replay(), replay());
-    assert!(trace(&one).len() > 100);
-    assert_eq!(trace(&one), trace(&other));
+    let (first, other) = (replay(), replay());
+    assert!(trace(&first).len() > 100);
+    assert_eq!(trace(&first), trace(&other));
 }
 
 #[test]
 fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
     let directory = TestDir::new();
     let drawing = directory.path().join("story.svg");
-    let story = "story_6_the_coordinator_dies";
-    let output = xtask(&["scenario", story, "--svg", drawing.to_str().expect("text")]);
-    let (shown, said) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{said}");
-    assert_eq!(shown.matches("# The coordinator dies").count(), 1);
+    let scenario = "story_6_the_coordinator_dies";
+    let output = xtask(&[
+        "scenario",
+        scenario,
+        "--svg",
+        drawing.to_str().expect("text"),
+    ]);
+    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{stderr}");
+    assert_eq!(stdout.matches("# The coordinator dies").count(), 1);
     for (algorithm, lock) in [("twophase", true), ("threephase", false)] {
-        let (_, played) = shown
+        let (_, transcript) = stdout
             .split_once(&format!("\non {algorithm}:\n"))
             .expect(algorithm);
-        let (steps, _) = played.split_once("> restart a").expect("it comes back");
+        let (steps, _) = transcript.split_once("> restart a").expect("it comes back");
         assert_eq!(steps.contains("> expect locked b T"), lock, "{steps}");
         let file = directory.path().join(format!("story-{algorithm}.svg"));
         let svg = fs::read_to_string(file).expect("it was drawn");
@@ -327,24 +332,24 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
 #[test]
 fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let directory = TestDir::new();
-    let [story, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
+    let [scenario, drawing] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
     let play = |expected: &str| {
         let nodes = "algorithm twophase\nnodes 3\ndelay all 10ms\ndisk all takes 2ms\npass 30ms\n";
         let text = format!("{nodes}begin a T b c\npass 100ms\nexpect outcome T {expected}\n");
-        fs::write(&story, text).expect("the test directory is writable");
-        let [story, drawing] = [&story, &drawing].map(|path| path.to_str().expect("text"));
-        xtask(&["scenario", story, "--svg", drawing])
+        fs::write(&scenario, text).expect("the test directory is writable");
+        let [scenario, drawing] = [&scenario, &drawing].map(|path| path.to_str().expect("text"));
+        xtask(&["scenario", scenario, "--svg", drawing])
     };
     let output = play("abort");
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("mine.svg is not drawn"), "{said}");
-    assert!(!said.contains("earlier") && !drawing.exists(), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("mine.svg is not drawn"), "{stderr}");
+    assert!(!stderr.contains("earlier") && !drawing.exists(), "{stderr}");
     let output = play("commit");
     assert!(output.status.success(), "{}", text(&output.stdout));
     assert!(drawing.exists());
-    let said = play("abort").stderr;
-    assert!(text(&said).contains("an earlier drawing"));
+    let stderr = play("abort").stderr;
+    assert!(text(&stderr).contains("an earlier drawing"));
 }
 
 /// Nodes, clients, a fault, the checker and the report, end to end.
@@ -390,7 +395,7 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     assert_eq!(nodes_of(pid), Vec::<String>::new());
 }
 
-/// The nodes exit however the command does. Here it gets SIGKILL, which it cannot handle.
+/// The nodes must exit even if the command gets SIGKILL, which it cannot handle.
 #[test]
 fn a_killed_command_leaves_no_process_behind() {
     let directory = TestDir::new();
@@ -408,19 +413,21 @@ fn a_killed_command_leaves_no_process_behind() {
     running.kill().expect("it runs");
     running.wait().expect("it exits");
     block_until("they end", || nodes_of(pid).is_empty());
-    let left = directory
+    let leftover = directory
         .path()
         .join("cluster")
         .join(format!("paxos-{pid}-0"));
-    assert!(left.exists(), "the nodes' files are elsewhere");
+    assert!(leftover.exists(), "the nodes' files are elsewhere");
 }
 
-/// As by a build during the measurement: nodes that start later are of the same version.
+/// A build may replace the program during a measurement. Nodes that start later must still run the
+/// same version.
 #[test]
 fn a_cluster_continues_when_its_program_is_replaced() {
     let directory = TestDir::new();
     let program = directory.path().join("measured");
-    // Not by this process: while it writes a program, a child of another test may hold the file open.
+    // Copy in a subprocess. If this process wrote the program, a child of another test could
+    // inherit the open file.
     let copied = Command::new("cp")
         .args([env!("CARGO_BIN_EXE_xtask").as_ref(), program.as_os_str()])
         .status();
@@ -434,13 +441,13 @@ fn a_cluster_continues_when_its_program_is_replaced() {
         .spawn()
         .expect("it can be run");
     let node = format!("-{}-0/node-1.toml", running.id());
-    let is_called = |pid: Pid| {
+    let has_name = |pid: Pid| {
         let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
         name.is_ok_and(|name| name == "measured\n")
     };
     block_until("a node has the program's name", || {
         let nodes = faults::processes(&node);
-        nodes.into_iter().any(|(pid, _)| is_called(pid))
+        nodes.into_iter().any(|(pid, _)| has_name(pid))
     });
     fs::remove_file(&program).expect("it is ours");
     fs::write(&program, "another version").expect("it is ours");
@@ -456,11 +463,11 @@ fn a_source_that_cannot_be_written_is_rejected_with_the_remedy() {
         .env("CARGO_TARGET_DIR", "/proc/self/status")
         .output()
         .expect("it can be run");
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(said.contains("/proc/self/status/cluster"), "{said}");
-    assert!(said.contains("set CARGO_TARGET_DIR"), "{said}");
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+    assert!(stderr.contains("/proc/self/status/cluster"), "{stderr}");
+    assert!(stderr.contains("set CARGO_TARGET_DIR"), "{stderr}");
 }
 
 #[test]
@@ -485,20 +492,20 @@ fn compare_fails_only_for_regressions() {
         path.to_str().expect("the path is text").to_owned()
     };
     let (first, second) = (write("a", 10_000.0), write("b", 9_000.0));
-    let judged = |a: &str, b: &str| xtask(&["compare", a, b, "--fail-above", "5"]);
-    let worse = judged(&first, &second);
-    assert_eq!(worse.status.code(), Some(1));
-    assert!(text(&worse.stderr).contains("operations/s is 10.0 % worse"));
-    assert_eq!(judged(&first, &first).status.code(), Some(0));
-    assert_eq!(judged(&second, &first).status.code(), Some(0));
+    let compare = |a: &str, b: &str| xtask(&["compare", a, b, "--fail-above", "5"]);
+    let regression = compare(&first, &second);
+    assert_eq!(regression.status.code(), Some(1));
+    assert!(text(&regression.stderr).contains("operations/s is 10.0 % worse"));
+    assert_eq!(compare(&first, &first).status.code(), Some(0));
+    assert_eq!(compare(&second, &first).status.code(), Some(0));
     assert_eq!(xtask(&["compare", &first, &second]).status.code(), Some(0));
     report["runs"][0]["algorithm"] = "paxos".into();
-    let more = format!("{second}/more.json");
-    fs::write(&more, report.to_string()).expect("there is room");
-    let missing = judged(&more, &second);
+    let extra_report = format!("{second}/more.json");
+    fs::write(&extra_report, report.to_string()).expect("there is room");
+    let missing = compare(&extra_report, &second);
     assert_eq!(missing.status.code(), Some(1));
     assert!(text(&missing.stderr).contains("missing from the second report"));
-    assert_eq!(judged(&first, "/nowhere").status.code(), Some(2));
+    assert_eq!(compare(&first, "/nowhere").status.code(), Some(2));
 }
 
 /// All features of `--hosts`, with a local shell in place of ssh: programs and configurations are copied,
@@ -510,38 +517,38 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
         "case $1 in nowhere) echo 'no route to nowhere' >&2; exit 255;; \
          noexec) PATH=${0%/*}/noexec:$PATH;; esac\nexec sh -c \"$2\"",
     );
-    // Leaves files as they are: not executable.
+    // A stub `chmod` that does nothing, so that the copied program is not executable.
     let chmod = directory.path().join("noexec/chmod");
     fs::create_dir(directory.path().join("noexec")).expect("the test directory is writable");
     fs::write(&chmod, "#!/bin/sh\n").expect("the test directory is writable");
     fs::set_permissions(&chmod, fs::Permissions::from_mode(0o700)).expect("it is ours");
-    let (far, program) = (directory.path().join("far"), directory.program());
+    let (remote_dir, program) = (directory.path().join("far"), directory.program());
     let hosts = |name: &str, text: &str| {
         let file = directory.path().join(name);
         fs::write(&file, text).expect("the test directory is writable");
         file.to_str().expect("the path is text").to_owned()
     };
-    let place = format!("folder={} program={program}", far.display());
-    let good = hosts(
+    let host_options = format!("folder={} program={program}", remote_dir.display());
+    let valid = hosts(
         "good",
-        &format!("127.0.0.1 ssh=a {place}\n127.0.0.1 ssh=b {place}\n"),
+        &format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n"),
     );
     let line = "cluster --algorithm raft --duration 1 --warmup 0 --clients 4 --json \
                 --fault kill:leader@300ms+200ms --hosts";
-    let words: Vec<&str> = line.split_whitespace().collect();
+    let args: Vec<&str> = line.split_whitespace().collect();
     let out = directory.path().join("report");
-    let more = ["--ssh", ssh.to_str().expect("text"), "--out"];
-    let more = more.into_iter().chain([out.to_str().expect("text")]);
+    let extra_args = ["--ssh", ssh.to_str().expect("text"), "--out"];
+    let extra_args = extra_args.into_iter().chain([out.to_str().expect("text")]);
     let run = |file: &str| {
-        let all: Vec<&str> = words
+        let all: Vec<&str> = args
             .iter()
             .copied()
             .chain([file])
-            .chain(more.clone())
+            .chain(extra_args.clone())
             .collect();
         xtask(&all)
     };
-    let output = run(&good);
+    let output = run(&valid);
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let run_of_raft = &json["runs"][0];
@@ -549,10 +556,10 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     assert_eq!(run_of_raft["check"]["ok"], true, "{run_of_raft}");
     assert!(run_of_raft["operations"].as_u64() > Some(0));
     assert!(run_of_raft["rss_bytes_max"].as_u64() > Some(0));
-    let left: Vec<_> = fs::read_dir(&far).expect("it was made").collect();
-    assert!(left.is_empty(), "{left:?}");
+    let leftovers: Vec<_> = fs::read_dir(&remote_dir).expect("it was made").collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 
-    for (name, file, says) in [
+    for (name, file, expected) in [
         (
             "lost",
             "127.0.0.1 ssh=nowhere\n".to_owned(),
@@ -563,23 +570,23 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
             "none",
             format!(
                 "127.0.0.1 ssh=a folder={} program=/no/such/file\n",
-                far.display()
+                remote_dir.display()
             ),
             "/no/such/file does not run there",
         ),
         (
             "copied",
-            format!("127.0.0.1 ssh=noexec folder={}\n", far.display()),
+            format!("127.0.0.1 ssh=noexec folder={}\n", remote_dir.display()),
             "build one for that machine and name it with program=PATH",
         ),
     ] {
         let output = run(&hosts(name, &file));
-        let said = text(&output.stderr)
+        let stderr = text(&output.stderr)
             .lines()
             .last()
             .unwrap_or_default()
             .to_owned();
-        assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains(says), "{said}");
+        assert_eq!(output.status.code(), Some(2), "{stderr}");
+        assert!(stderr.contains(expected), "{stderr}");
     }
 }

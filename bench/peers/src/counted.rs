@@ -51,13 +51,13 @@ impl StateMachine for Counter {
 }
 
 /// Three nodes of which the first leads, and their clients.
-pub(crate) struct Counted<A: LogProtocol> {
+pub(crate) struct CounterCluster<A: LogProtocol> {
     cluster: InProcess<A>,
     clients: u64,
     counts: [Arc<Count>; 3],
 }
 
-impl<A: LogProtocol> Counted<A> {
+impl<A: LogProtocol> CounterCluster<A> {
     pub(crate) fn start(threads: Threads, clients: usize) -> Self {
         let clients = u32::try_from(clients).expect("a few thousand");
         let counts: [Arc<Count>; 3] = Default::default();
@@ -80,7 +80,7 @@ impl<A: LogProtocol> Counted<A> {
     }
 }
 
-impl<A: LogProtocol> Clients for Counted<A> {
+impl<A: LogProtocol> Clients for CounterCluster<A> {
     fn run(&mut self, operations: u64) -> Duration {
         let before = self.max_count();
         let elapsed = self.cluster.run(operations);
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn every_command_is_counted() {
         for threads in [Threads::One, Threads::Two] {
-            let mut cluster = Counted::<raft::Raft>::start(threads, 3);
+            let mut cluster = CounterCluster::<raft::Raft>::start(threads, 3);
             let before = cluster.max_count();
             cluster.run(5);
             assert_eq!(cluster.max_count(), before + 15, "{threads:?}");

@@ -3,7 +3,7 @@
 
 use crate::{
     best,
-    counted::{Counted, LogProtocol},
+    counted::{CounterCluster, LogProtocol},
     openraft_peer::{Layout, OpenRaft},
     table,
 };
@@ -35,11 +35,11 @@ impl<A: Runnable> Clients for InProcess<A> {
 type Start = fn(usize) -> Box<dyn Clients>;
 
 fn on_one_thread<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
-    Box::new(Counted::<A>::start(Threads::One, clients))
+    Box::new(CounterCluster::<A>::start(Threads::One, clients))
 }
 
 fn on_two_threads<A: LogProtocol>(clients: usize) -> Box<dyn Clients> {
-    Box::new(Counted::<A>::start(Threads::Two, clients))
+    Box::new(CounterCluster::<A>::start(Threads::Two, clients))
 }
 
 /// As in `cargo bench`. Each of the three nodes does more for a command than a peer's does.

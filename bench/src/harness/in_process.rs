@@ -101,8 +101,8 @@ impl<A: Runnable> InProcess<A> {
             driver.idle_poll = Duration::ZERO;
         }
         let start = |parts: NodeParts<A, _>| {
-            let apart = others.as_ref().filter(|_| parts.node != FIRST);
-            let _guard = apart.unwrap_or(&tokio).enter();
+            let follower_runtime = others.as_ref().filter(|_| parts.node != FIRST);
+            let _guard = follower_runtime.unwrap_or(&tokio).enter();
             let service = service(&parts.members, parts.node, parts.boot);
             runtime::start_on(parts, service, None, &Default::default())
         };
@@ -116,7 +116,7 @@ impl<A: Runnable> InProcess<A> {
             _others: others,
         };
         cluster.each(|handles, mut client| async move {
-            ask(&handles, &mut client, A::CONTRACT, Client::body).await;
+            call_until_final(&handles, &mut client, A::CONTRACT, Client::body).await;
             client
         });
         if A::CONTRACT == Contract::ReplicatedLog {
@@ -127,8 +127,8 @@ impl<A: Runnable> InProcess<A> {
 
     /// Moves leadership to the first node, which can respond without waking another core.
     fn lead_from_the_first(&mut self) {
-        let leads = |client: &Client| client.home() == FIRST;
-        while !self.clients.iter().all(leads) {
+        let is_at_first_node = |client: &Client| client.home() == FIRST;
+        while !self.clients.iter().all(is_at_first_node) {
             let leader = usize::from(self.clients[0].home().0) - 1;
             let handle = self.nodes[leader].handle();
             // The request is rejected if leadership has moved meanwhile; the next iteration asks
@@ -171,11 +171,11 @@ impl<A: Runnable> InProcess<A> {
             let mut done = 0;
             while done < operations {
                 client.advance();
-                let answer = ask(&handles, &mut client, A::CONTRACT, body).await;
-                match client.outcome(&answer) {
+                let response = call_until_final(&handles, &mut client, A::CONTRACT, body).await;
+                match client.outcome(&response) {
                     Outcome::Done => done += 1,
                     Outcome::Aborted | Outcome::Unknown if has_conflicts => {}
-                    _ => panic!("{answer:?} though nothing failed"),
+                    _ => panic!("{response:?} though nothing failed"),
                 }
             }
             client
@@ -217,7 +217,12 @@ impl<A: Runnable> InProcess<A> {
 type Body = fn(&Client) -> Bytes;
 
 /// Retries until the response is final.
-async fn ask(nodes: &[Handle], client: &mut Client, contract: Contract, body: Body) -> Answer {
+async fn call_until_final(
+    nodes: &[Handle],
+    client: &mut Client,
+    contract: Contract,
+    body: Body,
+) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
         match node
@@ -230,7 +235,7 @@ async fn ask(nodes: &[Handle], client: &mut Client, contract: Contract, body: Bo
             Answer::Unknown if contract == Contract::ReplicatedLog => {
                 tokio::time::sleep(PAUSE).await
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }

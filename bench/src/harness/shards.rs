@@ -132,7 +132,7 @@ pub(crate) fn sheet_row(nodes: u16) -> Result<cost::Row, String> {
         ..Shards::writing(2)
     };
     let mut survived = 0;
-    let mut trial = Trial::settled(&subject, 0)?;
+    let mut trial = Trial::start_stable(&subject, 0)?;
     for victim in 1..nodes {
         trial.kill(NodeId(victim));
         if trial.write_again(WATCHED / 10)?.is_none() {
@@ -155,7 +155,7 @@ fn outage(subject: &impl Subject) -> Result<Outage, String> {
     for _ in 0..DRAWS {
         let mut blocked = None;
         for steps in 0.. {
-            let mut trial = Trial::settled(subject, seed)?;
+            let mut trial = Trial::start_stable(subject, seed)?;
             seed = trial.seed;
             if !trial.kill_after(steps)? {
                 break;

@@ -78,7 +78,7 @@ impl<C: Caller> Load<C> {
         }
         client.is_open = true;
         for group in 0..self.groups.count() {
-            self.ask(client, self.now(), group, Sequence(0), Bytes::new())
+            self.request_once(client, self.now(), group, Sequence(0), Bytes::new())
                 .await;
         }
     }
@@ -88,12 +88,12 @@ impl<C: Caller> Load<C> {
         let question = client.question();
         let group = self.groups.of(client.number, question.operation.as_ref());
         let started = self.now();
-        let (outcome, answer) = self
-            .ask_with_backoff(client, intended, group, &question)
+        let (outcome, response) = self
+            .request_with_backoff(client, intended, group, &question)
             .await;
-        let ended = self.now();
+        let ended_at = self.now();
         let has_conflicted = match question.account {
-            Some(_) => outcome != Outcome::Done && is_conflict(answer.as_ref()),
+            Some(_) => outcome != Outcome::Done && is_conflict(response.as_ref()),
             None => outcome == Outcome::Aborted,
         };
         client.age += u64::from(outcome != Outcome::Aborted && !has_conflicted);
@@ -105,33 +105,33 @@ impl<C: Caller> Load<C> {
             };
             for part in self.groups.proven(group, &question) {
                 self.outages
-                    .record(traffic, part, (started, ended), outcome == Outcome::Done);
+                    .record(traffic, part, (started, ended_at), outcome == Outcome::Done);
             }
         }
         self.records.transacted(
             client.number,
             &question,
-            (started, ended),
+            (started, ended_at),
             outcome,
-            answer.as_ref(),
+            response.as_ref(),
         );
         if let Some(account) = question.account {
             self.records.transferred(client.number, account, outcome);
         }
-        let begun = Begun {
+        let pending = Begun {
             client: client.number,
             intended,
             started,
             kind: question.kind,
             operation: question.operation,
         };
-        let answer = answer.filter(|_| question.transaction.is_none());
-        let result = answer.as_ref().and_then(app::result);
-        self.records.end(begun, ended, outcome, result);
+        let response = response.filter(|_| question.transaction.is_none());
+        let result = response.as_ref().and_then(app::result);
+        self.records.end(pending, ended_at, outcome, result);
     }
 
     /// Sends a question, and again after every lock conflict, until it times out.
-    async fn ask_with_backoff(
+    async fn request_with_backoff(
         &self,
         client: &mut LoadClient,
         intended: Duration,
@@ -144,18 +144,18 @@ impl<C: Caller> Load<C> {
         loop {
             let sent = backs_off.then(|| self.now());
             let body = question.body.clone();
-            let (outcome, answer) = self
-                .ask(client, intended, group, client.sequence(), body)
+            let (outcome, response) = self
+                .request_once(client, intended, group, client.sequence(), body)
                 .await;
             let Some(sent) = sent else {
-                return (outcome, answer);
+                return (outcome, response);
             };
             if outcome == Outcome::Done {
                 client.backoff.on_commit(self.now() - sent);
-                return (outcome, answer);
+                return (outcome, response);
             }
-            if !is_conflict(answer.as_ref()) {
-                return (outcome, answer);
+            if !is_conflict(response.as_ref()) {
+                return (outcome, response);
             }
             aborts += 1;
             self.records.retried(client.number, self.now());
@@ -167,13 +167,13 @@ impl<C: Caller> Load<C> {
                 // An abort would not count in the latency, which would hide that this client starved.
                 self.refusals
                     .note(&"the accounts stayed locked until the timeout");
-                return (Outcome::Failed, answer);
+                return (Outcome::Failed, response);
             }
         }
     }
 
     /// Sends one request, unless it has timed out while it waited for its client.
-    pub(super) async fn ask(
+    pub(super) async fn request_once(
         &self,
         client: &mut LoadClient,
         intended: Duration,
@@ -200,8 +200,8 @@ impl<C: Caller> Load<C> {
 }
 
 /// Whether a transfer was aborted because another held its locks.
-fn is_conflict(answer: Option<&Answer>) -> bool {
-    answer.is_some_and(|answer| {
-        bank::outcome(answer) == Outcome::Aborted && !bank::is_interrupted(answer)
+fn is_conflict(response: Option<&Answer>) -> bool {
+    response.is_some_and(|response| {
+        bank::outcome(response) == Outcome::Aborted && !bank::is_interrupted(response)
     })
 }

@@ -69,20 +69,20 @@ mod tests {
     /// Simulated nodes that follow tokio's paused clock.
     struct Simulated<A: Algorithm> {
         world: World<A>,
-        began: Instant,
+        started_at: Instant,
         calls: u64,
         responses: BTreeMap<CallId, Answer>,
     }
 
     impl<A: Algorithm> Simulated<A> {
         fn advance(&mut self) -> &mut Self {
-            let now = Time::ZERO + self.began.elapsed();
+            let now = Time::ZERO + self.started_at.elapsed();
             self.world.call_at(now, 0);
             while self.world.next().is_some_and(|next| next <= now) {
                 self.world.step().unwrap();
             }
-            for (_, id, answer) in self.world.take_answers() {
-                self.responses.insert(id, answer);
+            for (_, id, response) in self.world.take_answers() {
+                self.responses.insert(id, response);
             }
             self
         }
@@ -122,8 +122,8 @@ mod tests {
             };
             loop {
                 sleep(Duration::from_millis(1)).await;
-                if let Some(answer) = self.0.lock().unwrap().advance().responses.remove(&id) {
-                    return Ok(answer);
+                if let Some(response) = self.0.lock().unwrap().advance().responses.remove(&id) {
+                    return Ok(response);
                 }
             }
         }
@@ -145,8 +145,8 @@ mod tests {
                 request.body,
                 request.timeout,
             );
-            let answer = call.await.unwrap();
-            (client.outcome(&answer), Some(answer))
+            let response = call.await.unwrap();
+            (client.outcome(&response), Some(response))
         }
 
         fn options(&self) -> LoadOptions {
@@ -168,10 +168,10 @@ mod tests {
         for node in 0..NODES {
             world.start(node.into()).unwrap();
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let nodes = Simulated {
             world,
-            began,
+            started_at,
             calls: 0,
             responses: BTreeMap::new(),
         };
@@ -202,7 +202,7 @@ mod tests {
             outages: Arc::new(Outages::new(0, 1)),
             refusals: Refusals::default(),
             backlog: Backlog::default(),
-            began,
+            began: started_at,
         });
         start(&load, clients(&load).await.unwrap())
             .unwrap()

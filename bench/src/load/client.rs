@@ -103,7 +103,7 @@ impl LoadClient {
     /// The next operation.
     pub fn question(&mut self) -> Question {
         let (kind, operation) = self.operations.next().expect("a workload has no end");
-        self.ask(kind, operation)
+        self.next_question(kind, operation)
     }
 
     /// A write to a key or to accounts that no other client uses, in one part of the data; see
@@ -114,7 +114,7 @@ impl LoadClient {
             value: Bytes::copy_from_slice(&self.id.0.to_be_bytes()),
         };
         match self.shards {
-            None => self.ask(Kind::Write, operation),
+            None => self.next_question(Kind::Write, operation),
             Some(shards) => {
                 self.sequence += 1;
                 Question {
@@ -141,16 +141,16 @@ impl LoadClient {
 
     /// A read of a key.
     pub fn get(&mut self, key: Bytes) -> Question {
-        self.ask(Kind::Read, kv::Operation::Get { key })
+        self.next_question(Kind::Read, kv::Operation::Get { key })
     }
 
     /// A write to the key or the accounts of this number, with the run's payload size.
     pub fn write_to(&mut self, number: u64) -> Question {
         let operation = self.operations.put(number);
-        self.ask(Kind::Write, operation)
+        self.next_question(Kind::Write, operation)
     }
 
-    fn ask(&mut self, kind: Kind, operation: kv::Operation) -> Question {
+    fn next_question(&mut self, kind: Kind, operation: kv::Operation) -> Question {
         self.sequence += 1;
         self.kind = kind;
         if let Some(shards) = self.shards {
@@ -204,11 +204,11 @@ impl LoadClient {
     }
 
     /// Classifies a response.
-    pub fn outcome(&self, answer: &Answer) -> Outcome {
+    pub fn outcome(&self, response: &Answer) -> Outcome {
         match self.contract {
-            _ if self.shards.is_some() => store::outcome(answer),
-            Contract::Register | Contract::ReplicatedLog => app::outcome(answer),
-            Contract::AtomicCommit => bank::outcome(answer),
+            _ if self.shards.is_some() => store::outcome(response),
+            Contract::Register | Contract::ReplicatedLog => app::outcome(response),
+            Contract::AtomicCommit => bank::outcome(response),
         }
     }
 }

@@ -19,9 +19,9 @@ pub fn trial(load: &Load) -> Work<'_, anyhow::Result<()>> {
 /// As [`super::fill`].
 pub fn fill<'a>(
     load: &'a Arc<Load>,
-    at: &'a mut (dyn FnMut(u64) + Send),
+    on_progress: &'a mut (dyn FnMut(u64) + Send),
 ) -> Work<'a, anyhow::Result<()>> {
-    Box::pin(super::fill(load, at))
+    Box::pin(super::fill(load, on_progress))
 }
 
 /// As [`super::clients`].
@@ -50,19 +50,19 @@ pub fn observe(load: Arc<Load>, client: LoadClient) -> Work<'static, ()> {
 /// As [`super::read_all`].
 pub fn read_all<'a>(
     load: &'a Arc<Load>,
-    within: Duration,
-    at: &'a mut (dyn FnMut(usize, usize) + Send),
+    timeout: Duration,
+    on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
 ) -> Work<'a, anyhow::Result<Option<String>>> {
-    Box::pin(super::read_all(load, within, at))
+    Box::pin(super::read_all(load, timeout, on_progress))
 }
 
 /// As [`super::read_written`].
 pub fn read_written<'a>(
     load: &'a Arc<Load>,
-    within: Duration,
-    at: &'a mut (dyn FnMut(usize, usize) + Send),
+    timeout: Duration,
+    on_progress: &'a mut (dyn FnMut(usize, usize) + Send),
 ) -> Work<'a, anyhow::Result<Option<String>>> {
-    Box::pin(super::read_written(load, within, at))
+    Box::pin(super::read_written(load, timeout, on_progress))
 }
 
 /// As [`super::probe()`].

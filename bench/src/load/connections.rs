@@ -21,7 +21,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::OnceLock, time::Duration
 use tokio::task::JoinSet;
 
 /// The number of connections opened concurrently.
-const CONNECTING: usize = 16;
+const CONCURRENT_CONNECTS: usize = 16;
 
 /// The connections of a load. Clients at one site share a few of them.
 pub struct Connections {
@@ -87,17 +87,17 @@ impl Connections {
 
     /// Connects all lines of each site to the given node, as many at a time as a node accepts from
     /// one machine. The first operation retries a connection that fails here.
-    pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, within: Duration) {
-        let mut wanted = Vec::new();
+    pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, timeout: Duration) {
+        let mut targets = Vec::new();
         for (site, node) in routes {
             let lines = self.lines(*site).iter().filter_map(|groups| groups.first());
-            wanted.extend(lines.map(|line| (line, *node)));
+            targets.extend(lines.map(|line| (line, *node)));
         }
-        for batch in wanted.chunks(CONNECTING) {
+        for batch in targets.chunks(CONCURRENT_CONNECTS) {
             let mut opened = JoinSet::new();
             for (line, node) in batch {
                 let (line, node) = (line.client.clone(), *node);
-                opened.spawn(async move { line.inspect(node, within).await.is_ok() });
+                opened.spawn(async move { line.inspect(node, timeout).await.is_ok() });
             }
             opened.join_all().await;
         }
@@ -131,7 +131,7 @@ impl Caller for Connections {
 
     async fn execute(load: &Load<Self>, client: &mut LoadClient, request: Request) -> Response {
         let deadline = load.now() + request.timeout;
-        let answer = match load.send(client, request, deadline).await {
+        let response = match load.send(client, request, deadline).await {
             Ok(result) => Answer::Done(result),
             Err(SessionError::Refused(refusal)) => Answer::Refused(refusal),
             Err(error) if error.is_unknown() => {
@@ -150,14 +150,14 @@ impl Caller for Connections {
                 return (Outcome::Failed, None);
             }
         };
-        let outcome = client.outcome(&answer);
-        if let (Outcome::Failed, Answer::Refused(refusal)) = (outcome, &answer) {
+        let outcome = client.outcome(&response);
+        if let (Outcome::Failed, Answer::Refused(refusal)) = (outcome, &response) {
             match may_retry(*refusal) {
                 true => load.refusals.note(refusal),
                 false => load.refusals.note_for_good(refusal),
             }
         }
-        (outcome, Some(answer))
+        (outcome, Some(response))
     }
 
     fn options(&self) -> LoadOptions {

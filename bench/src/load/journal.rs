@@ -7,11 +7,11 @@ use std::time::Duration;
 
 /// A tag, a client, three times in nanoseconds, and an outcome.
 const ENTRY_BYTES: usize = 1 + 4 + 3 * 8 + 1;
-const LATE: u8 = 0;
+const LATE_TAG: u8 = 0;
 const WRITE: u8 = 1;
 const READ: u8 = 2;
 const EMPTY_READ: u8 = 3;
-const RETRIED: u8 = 4;
+const RETRIED_TAG: u8 = 4;
 const OUTCOMES: [Outcome; 5] = [
     Outcome::Done,
     Outcome::Failed,
@@ -34,8 +34,8 @@ pub(super) enum Event {
 /// Appends an event of a client.
 pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
     let (tag, times, outcome) = match event {
-        Event::Late { intended, by } => (LATE, [intended, by, Duration::ZERO], Outcome::Done),
-        Event::Retried { at } => (RETRIED, [at; 3], Outcome::Aborted),
+        Event::Late { intended, by } => (LATE_TAG, [intended, by, Duration::ZERO], Outcome::Done),
+        Event::Retried { at } => (RETRIED_TAG, [at; 3], Outcome::Aborted),
         Event::Ended { sample, is_empty } => {
             let tag = match sample.kind {
                 Kind::Write => WRITE,
@@ -54,7 +54,7 @@ pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
     for time in times {
         journal.put_u64(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
-    let outcome = OUTCOMES.iter().position(|known| *known == outcome);
+    let outcome = OUTCOMES.iter().position(|candidate| *candidate == outcome);
     journal.put_u8(outcome.expect("all outcomes are listed") as u8);
 }
 
@@ -65,10 +65,10 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
             return None;
         }
         let (tag, client) = (entry.get_u8(), entry.get_u32());
-        let [intended, started, ended] = [(); 3].map(|()| Duration::from_nanos(entry.get_u64()));
+        let [intended, started, ended_at] = [(); 3].map(|()| Duration::from_nanos(entry.get_u64()));
         let outcome = *OUTCOMES.get(usize::from(entry.get_u8()))?;
         let kind = match tag {
-            LATE => {
+            LATE_TAG => {
                 return Some((
                     client,
                     Event::Late {
@@ -77,7 +77,7 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
                     },
                 ));
             }
-            RETRIED => return Some((client, Event::Retried { at: ended })),
+            RETRIED_TAG => return Some((client, Event::Retried { at: ended_at })),
             WRITE => Kind::Write,
             READ | EMPTY_READ => Kind::Read,
             _ => return None,
@@ -85,7 +85,7 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
         let sample = Sample {
             intended,
             started,
-            ended,
+            ended: ended_at,
             kind,
             outcome,
         };
@@ -119,14 +119,19 @@ mod tests {
                 records.late(client, intended, ms(1));
                 records.retried(client, intended);
                 let kind = [Kind::Read, Kind::Write][client as usize % 2];
-                let begun = Begun {
+                let pending = Begun {
                     client,
                     intended,
                     started: intended + ms(1),
                     kind,
                     operation: None,
                 };
-                records.end(begun, intended + ms(5), OUTCOMES[client as usize % 5], None);
+                records.end(
+                    pending,
+                    intended + ms(5),
+                    OUTCOMES[client as usize % 5],
+                    None,
+                );
             }
         }
         let journal = remote.take_journal();

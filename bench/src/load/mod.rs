@@ -90,7 +90,7 @@ impl Load<Connections> {
     }
 
     /// Like [`connect`](Self::connect), for some of the sites.
-    async fn connect_sites(&self, is_wanted: impl Fn(usize) -> bool) {
+    async fn connect_sites(&self, is_selected: impl Fn(usize) -> bool) {
         // The leaders of the groups are spread over the nodes, starting with node 1.
         let nodes = (1..=self.groups.nodes())
             .map(NodeId)
@@ -99,7 +99,7 @@ impl Load<Connections> {
         for node in nodes {
             routes.insert((None, node));
             for (site, nearest) in self.groups.sites().enumerate() {
-                if is_wanted(site) {
+                if is_selected(site) {
                     routes.extend([(Some(site), node), (Some(site), nearest)]);
                 }
             }

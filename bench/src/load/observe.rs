@@ -46,7 +46,7 @@ struct Reading {
     next: AtomicUsize,
     shards: Vec<Shard>,
     /// Timeout for a shard, which may have to elect a leader first.
-    within: Duration,
+    timeout: Duration,
 }
 
 #[derive(Default)]
@@ -58,8 +58,8 @@ struct Shard {
 }
 
 impl Shard {
-    fn has_responded_since(&self, began: Duration) -> bool {
-        Duration::from_micros(self.last_response.load(Relaxed)) > began
+    fn has_responded_since(&self, started_at: Duration) -> bool {
+        Duration::from_micros(self.last_response.load(Relaxed)) > started_at
     }
 }
 
@@ -74,7 +74,7 @@ pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     })
 }
 
-/// Reads all changed accounts, and periodically calls `at` with the number begun and the total.
+/// Reads all changed accounts, and periodically calls `on_progress` with the number begun and the total.
 /// Describes those that could not be read, because they stay locked or their shard is unavailable:
 /// `the accounts of 7 of 40 numbers`.
 ///
@@ -82,8 +82,8 @@ pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
 /// When the workload is invalid.
 pub async fn read_all<C: Caller>(
     load: &Arc<Load<C>>,
-    within: Duration,
-    mut at: impl FnMut(usize, usize),
+    timeout: Duration,
+    mut on_progress: impl FnMut(usize, usize),
 ) -> anyhow::Result<Option<String>> {
     let changed: Vec<_> = load.records.changed().into_iter().collect();
     let count = changed.len();
@@ -91,7 +91,7 @@ pub async fn read_all<C: Caller>(
         changed,
         next: AtomicUsize::new(0),
         shards: (0..load.groups.parts()).map(|_| Shard::default()).collect(),
-        within,
+        timeout,
     });
     let mut readers = JoinSet::new();
     for reader in 1..=READERS {
@@ -106,7 +106,10 @@ pub async fn read_all<C: Caller>(
             unread
         });
     }
-    let unread = sum(readers, || at(reading.next.load(Relaxed).min(count), count)).await?;
+    let unread = sum(readers, || {
+        on_progress(reading.next.load(Relaxed).min(count), count)
+    })
+    .await?;
     Ok((unread > 0).then(|| format!("the accounts of {unread} of {count} numbers")))
 }
 
@@ -121,13 +124,16 @@ impl<C: Caller> Load<C> {
 
     /// Reads the accounts with this number after the load. Returns whether that succeeded.
     async fn read_changed(&self, client: &mut LoadClient, number: u64, reading: &Reading) -> bool {
-        let began = self.now();
+        let started_at = self.now();
         let mut failed = false;
         loop {
-            let tried = self.now();
+            let attempted_at = self.now();
             let question = client.read(number);
-            let concerned = self.groups.proven(0, &question);
-            let mut shards: Vec<_> = concerned.iter().map(|at| &reading.shards[*at]).collect();
+            let affected_shards = self.groups.proven(0, &question);
+            let mut shards: Vec<_> = affected_shards
+                .iter()
+                .map(|index| &reading.shards[*index])
+                .collect();
             if shards.iter().any(|shard| shard.silent.load(Relaxed)) {
                 return false;
             }
@@ -148,10 +154,12 @@ impl<C: Caller> Load<C> {
             }
             // A shard may have recovered during this attempt. Only if all shards served other reads
             // during two consecutive attempts are these accounts locked permanently.
-            let serve = shards.iter().all(|shard| shard.has_responded_since(tried));
+            let serve = shards
+                .iter()
+                .all(|shard| shard.has_responded_since(attempted_at));
             let is_locked = serve && mem::replace(&mut failed, serve);
-            shards.retain(|shard| !shard.has_responded_since(began));
-            if is_locked || now >= began + reading.within {
+            shards.retain(|shard| !shard.has_responded_since(started_at));
+            if is_locked || now >= started_at + reading.timeout {
                 for shard in shards {
                     shard.silent.store(true, Relaxed);
                 }
@@ -166,11 +174,11 @@ impl<C: Caller> Load<C> {
         let group = self.groups.of(client.number, None);
         let (started, body) = (self.now(), question.body.clone());
         let (outcome, response) = self
-            .ask(client, started, group, client.sequence(), body)
+            .request_once(client, started, group, client.sequence(), body)
             .await;
-        let moments = (started, self.now());
+        let times = (started, self.now());
         self.records
-            .transacted(client.number, question, moments, outcome, response.as_ref());
+            .transacted(client.number, question, times, outcome, response.as_ref());
         outcome
     }
 }

@@ -17,7 +17,7 @@ use tokio::{runtime::Handle, task::JoinSet};
 
 /// Bounds how many operations wait for a free client: each takes memory.
 pub struct Backlog {
-    most: usize,
+    capacity: usize,
     is_exceeded: AtomicBool,
 }
 
@@ -30,18 +30,18 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// A backlog of at most `most` operations.
+    /// A backlog of at most `max_clients` operations.
     #[must_use]
-    pub const fn of(most: usize) -> Self {
+    pub const fn of(max_clients: usize) -> Self {
         Self {
-            most,
+            capacity: max_clients,
             is_exceeded: AtomicBool::new(false),
         }
     }
 
     /// Whether one more operation may wait.
     fn has_room(&self, waiting: usize) -> bool {
-        let has_room = waiting < self.most;
+        let has_room = waiting < self.capacity;
         if !has_room {
             self.is_exceeded.store(true, Relaxed);
         }
@@ -57,7 +57,7 @@ impl Backlog {
             !self.is_exceeded.load(Relaxed),
             "{} operations wait for a free client, and more would fill the memory: use a lower --rate, or let --search \
              find the highest",
-            self.most
+            self.capacity
         );
         Ok(())
     }
@@ -112,15 +112,15 @@ pub(super) async fn open_all<C: Caller>(
     load: &Arc<Load<C>>,
     clients: Vec<LoadClient>,
 ) -> Vec<LoadClient> {
-    let mut opening = JoinSet::new();
+    let mut open_tasks = JoinSet::new();
     for mut client in clients {
         let load = Arc::clone(load);
-        opening.spawn(async move {
+        open_tasks.spawn(async move {
             load.open(&mut client).await;
             client
         });
     }
-    opening.join_all().await
+    open_tasks.join_all().await
 }
 
 /// Starts a client at every scheduled moment within the window, until `stopped` is closed or too many operations wait.
@@ -132,8 +132,8 @@ fn keep_pace<C: Caller>(
     runtime: &Handle,
 ) -> JoinSet<()> {
     let mut clients = JoinSet::new();
-    let moments = schedule.take_while(|moment| *moment < load.window.end());
-    for (intended, pool) in moments.zip(pools.iter().cycle()) {
+    let start_times = schedule.take_while(|time| *time < load.window.end());
+    for (intended, pool) in start_times.zip(pools.iter().cycle()) {
         // A generator on another machine runs the clients of that site, from the same schedule.
         let Some(pool) = pool else { continue };
         let wait = intended.saturating_sub(load.now());
@@ -171,8 +171,8 @@ async fn serve<C: Caller>(
     mut client: LoadClient,
     mut intended: Duration,
 ) {
-    let by = load.now().saturating_sub(intended);
-    load.records.late(client.number, intended, by);
+    let lateness = load.now().saturating_sub(intended);
+    load.records.late(client.number, intended, lateness);
     loop {
         load.perform(&mut client, intended).await;
         let mut pool = lock(&pool);

@@ -62,7 +62,7 @@ impl Traffic {
 /// The observations after one fault.
 #[derive(Clone)]
 struct Fault {
-    moments: Moments,
+    times: FaultTimes,
     /// The writes of all clients, together with the probes.
     writes: Vec<Service>,
     has_client_writes: bool,
@@ -71,11 +71,11 @@ struct Fault {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Moments {
+struct FaultTimes {
     /// When a fault with delayed effect began.
-    began: Option<Duration>,
+    armed_at: Option<Duration>,
     /// When it had taken effect.
-    struck: Option<Duration>,
+    injected_at: Option<Duration>,
     /// When the next fault began.
     next: Option<Duration>,
 }
@@ -84,7 +84,7 @@ struct Moments {
 #[derive(Clone, Default)]
 struct Service {
     /// When it first completed an operation that began after the fault.
-    back: Option<Duration>,
+    recovered_at: Option<Duration>,
     /// When its last operation completed. `longest` is the longest outage so far.
     last: Duration,
     longest: Away,
@@ -93,9 +93,9 @@ struct Service {
     /// flight.
     silent: Vec<Away>,
     /// The earliest start of an operation that failed since the last completion.
-    asked: Option<Duration>,
+    first_failed_start: Option<Duration>,
     /// The latest start of an operation that failed.
-    undone: Option<Duration>,
+    last_failed_start: Option<Duration>,
     /// The latest time at which a client gave up an operation.
     given_up: Option<Duration>,
     /// Until when measured clients kept waiting after `back`.
@@ -107,63 +107,80 @@ struct Service {
 impl Service {
     /// When the outage ended for the measured clients.
     fn back_for_clients(&self) -> Option<Duration> {
-        self.back.max(self.clients_waited)
+        self.recovered_at.max(self.clients_waited)
     }
 
     /// Extends the outage by a client's operation that was pending when the outage seemed to end.
-    fn client_waited(&mut self, started: Duration, ended: Duration, is_done: bool) {
+    fn client_waited(&mut self, started: Duration, ended_at: Duration, is_done: bool) {
         if self.clients_resumed && is_done {
             // Threads may report their operations out of order.
-            self.clients_waited = self.clients_waited.min(Some(ended));
+            self.clients_waited = self.clients_waited.min(Some(ended_at));
         }
         let Some(until) = self.back_for_clients().filter(|_| !self.clients_resumed) else {
             return;
         };
         if started <= until + NO_BREAK {
-            self.clients_waited = Some(until.max(ended));
+            self.clients_waited = Some(until.max(ended_at));
         }
         self.clients_resumed = is_done;
     }
 
-    fn resume(&mut self, at: Duration) {
-        self.back = Some(self.back.map_or(at, |back| back.min(at)));
+    fn resume(&mut self, now: Duration) {
+        self.recovered_at = Some(
+            self.recovered_at
+                .map_or(now, |recovered_at| recovered_at.min(now)),
+        );
     }
 
-    fn undone(&mut self, started: Duration, ended: Duration) {
-        self.undone = self.undone.max(Some(started));
-        self.given_up = self.given_up.max(Some(ended));
-        self.asked = Some(self.asked.map_or(started, |asked| asked.min(started)));
+    fn record_failure(&mut self, started: Duration, ended_at: Duration) {
+        self.last_failed_start = self.last_failed_start.max(Some(started));
+        self.given_up = self.given_up.max(Some(ended_at));
+        self.first_failed_start = Some(
+            self.first_failed_start
+                .map_or(started, |first_request_at| first_request_at.min(started)),
+        );
     }
 
-    fn done(&mut self, fault: Moments, started: Duration, ended: Duration) {
-        if fault.struck.is_some_and(|struck| started >= struck) {
-            self.resume(ended);
+    fn done(&mut self, fault: FaultTimes, started: Duration, ended_at: Duration) {
+        if fault
+            .injected_at
+            .is_some_and(|injected_at| started >= injected_at)
+        {
+            self.resume(ended_at);
         }
-        let Some(began) = fault.began else { return };
-        // After service has resumed, further gaps belong to the next fault.
-        let until = match (fault.next, self.back) {
-            (Some(next), Some(back)) => ended.min(next.max(back)),
-            _ => ended,
+        let Some(started_at) = fault.armed_at else {
+            return;
         };
-        let since = self.last.max(began);
-        let lasted = until.saturating_sub(since);
-        if lasted > self.longest.lasted {
-            self.silent.push(Away { since, lasted });
+        // After service has resumed, further gaps belong to the next fault.
+        let until = match (fault.next, self.recovered_at) {
+            (Some(next), Some(recovered_at)) => ended_at.min(next.max(recovered_at)),
+            _ => ended_at,
+        };
+        let since = self.last.max(started_at);
+        let duration = until.saturating_sub(since);
+        if duration > self.longest.lasted {
+            self.silent.push(Away {
+                since,
+                lasted: duration,
+            });
         }
-        let asked = self
-            .asked
+        let first_request_at = self
+            .first_failed_start
             .take()
-            .map_or(started, |asked| asked.min(started));
+            .map_or(started, |first_request_at| first_request_at.min(started));
         for silent in &self.silent {
-            let since = silent.since.max(asked);
-            let lasted = (silent.since + silent.lasted).saturating_sub(since);
-            if lasted > self.longest.lasted {
-                self.longest = Away { since, lasted };
+            let since = silent.since.max(first_request_at);
+            let duration = (silent.since + silent.lasted).saturating_sub(since);
+            if duration > self.longest.lasted {
+                self.longest = Away {
+                    since,
+                    lasted: duration,
+                };
             }
         }
         let longest = self.longest.lasted;
         self.silent.retain(|silent| silent.lasted > longest);
-        self.last = self.last.max(ended);
+        self.last = self.last.max(ended_at);
     }
 }
 
@@ -195,13 +212,13 @@ impl Fault {
         &mut self,
         traffic: Traffic,
         group: usize,
-        (started, ended): (Duration, Duration),
+        (started, ended_at): (Duration, Duration),
         is_done: bool,
     ) {
-        let (mut moments, recovered) = (self.moments, self.writes[group].back);
-        if traffic.kind == Kind::Read && moments.began.is_none() {
+        let (mut times, recovered) = (self.times, self.writes[group].recovered_at);
+        if traffic.kind == Kind::Read && times.armed_at.is_none() {
             // Until the nodes have recovered, any fault may have a delayed effect on reads.
-            (moments.began, moments.next) = (moments.struck, recovered);
+            (times.armed_at, times.next) = (times.injected_at, recovered);
         }
         let service = &mut self.groups_mut(traffic)[group];
         // From then on, the outage lasts only while this traffic is waiting.
@@ -209,41 +226,47 @@ impl Fault {
             service.resume(recovered);
         }
         match is_done {
-            true => service.done(moments, started, ended),
-            false => service.undone(started, ended),
+            true => service.done(times, started, ended_at),
+            false => service.record_failure(started, ended_at),
         }
-        service.client_waited(started, ended, is_done);
+        service.client_waited(started, ended_at, is_done);
     }
 
     /// The outage of one group, which committed a write again at `recovered`. `None` if it still
     /// lasted when the run ended.
     fn group_away(&self, group: &Service, recovered: Option<Duration>) -> Option<Away> {
-        let Moments {
-            began,
-            struck,
+        let FaultTimes {
+            armed_at: began,
+            injected_at: struck,
             next,
-        } = self.moments;
-        let (since, back) = (struck?, group.back_for_clients().or(recovered));
-        let has_failed_last = group.undone > Some(group.last);
+        } = self.times;
+        let (since, recovered_at) = (struck?, group.back_for_clients().or(recovered));
+        let has_failed_last = group.last_failed_start > Some(group.last);
         let is_open = match began {
             None => recovered.is_none() && has_failed_last,
-            Some(_) if back.is_some() => next.is_none() && has_failed_last,
+            Some(_) if recovered_at.is_some() => next.is_none() && has_failed_last,
             // The fault may have taken effect after the clients had stopped.
             Some(began) => group.given_up > Some(group.last.max(began)),
         };
         if is_open || began.is_some() {
             return (!is_open).then_some(group.longest);
         }
-        let lasted = back?.saturating_sub(since);
-        Some(longer(group.longest, Away { since, lasted }))
+        let duration = recovered_at?.saturating_sub(since);
+        Some(longer(
+            group.longest,
+            Away {
+                since,
+                lasted: duration,
+            },
+        ))
     }
 
     fn away(&self, traffic: Traffic) -> Option<Away> {
         let groups = self.groups(traffic)?;
         // The nodes serve other sites, but every operation of this one has failed since.
-        if let ([only], Some(_)) = (groups, traffic.site)
-            && only.clients_waited.is_some()
-            && !only.clients_resumed
+        if let ([only_group], Some(_)) = (groups, traffic.site)
+            && only_group.clients_waited.is_some()
+            && !only_group.clients_resumed
         {
             return None;
         }
@@ -251,21 +274,24 @@ impl Fault {
             .iter()
             .zip(&self.writes)
             .try_fold(Away::default(), |longest, (group, writes)| {
-                Some(longer(longest, self.group_away(group, writes.back)?))
+                Some(longer(
+                    longest,
+                    self.group_away(group, writes.recovered_at)?,
+                ))
             })
     }
 }
 
 /// The longer outage, or the second of two equal ones.
 fn longer(first: Away, second: Away) -> Away {
-    std::cmp::max_by_key(first, second, |away| away.lasted)
+    std::cmp::max_by_key(first, second, |gap| gap.lasted)
 }
 
 impl Outages {
     /// No fault has taken effect yet.
     pub fn new(faults: usize, groups: usize) -> Self {
         let outage = Fault {
-            moments: Moments::default(),
+            times: FaultTimes::default(),
             writes: vec![Service::default(); groups],
             has_client_writes: false,
             others: Vec::new(),
@@ -287,19 +313,19 @@ impl Outages {
 
     /// Records the start of a fault with delayed effect. Call [`struck`](Self::struck) once it has
     /// taken effect.
-    pub fn begins(&self, fault: usize, at: Duration) {
+    pub fn begins(&self, fault: usize, now: Duration) {
         let mut outages = self.lock();
-        follows(&mut outages, at);
-        outages[fault].moments.began = Some(at);
+        mark_next_fault(&mut outages, now);
+        outages[fault].times.armed_at = Some(now);
     }
 
     /// A fault has taken effect.
-    pub fn struck(&self, fault: usize, at: Duration) {
+    pub fn struck(&self, fault: usize, now: Duration) {
         let mut outages = self.lock();
-        if outages[fault].moments.began.is_none() {
-            follows(&mut outages, at);
+        if outages[fault].times.armed_at.is_none() {
+            mark_next_fault(&mut outages, now);
         }
-        outages[fault].moments.struck = Some(at);
+        outages[fault].times.injected_at = Some(now);
     }
 
     /// Records the start and the end of a measured client's operation.
@@ -319,28 +345,28 @@ impl Outages {
     }
 
     /// A group has completed a write of a measured client.
-    pub fn done(&self, group: usize, started: Duration, ended: Duration) {
-        self.record(Traffic::WRITES, group, (started, ended), true);
+    pub fn done(&self, group: usize, started: Duration, ended_at: Duration) {
+        self.record(Traffic::WRITES, group, (started, ended_at), true);
     }
 
     /// A group has completed a probe.
-    pub fn probed(&self, group: usize, started: Duration, ended: Duration) {
+    pub fn probed(&self, group: usize, started: Duration, ended_at: Duration) {
         for outage in self.lock().iter_mut() {
-            outage.writes[group].done(outage.moments, started, ended);
+            outage.writes[group].done(outage.times, started, ended_at);
         }
     }
 
     /// Records that a client gave up a write, or that a coordinator aborted it because other
     /// nodes did not respond.
-    pub fn undone(&self, group: usize, started: Duration, ended: Duration) {
-        self.record(Traffic::WRITES, group, (started, ended), false);
+    pub fn undone(&self, group: usize, started: Duration, ended_at: Duration) {
+        self.record(Traffic::WRITES, group, (started, ended_at), false);
     }
 
     /// The groups that have not served since a fault.
     pub fn waiting(&self, fault: usize) -> Vec<usize> {
         let outages = self.lock();
         let groups = outages[fault].writes.iter().enumerate();
-        let waiting = groups.filter(|(_, service)| service.back.is_none());
+        let waiting = groups.filter(|(_, service)| service.recovered_at.is_none());
         waiting.map(|(group, _)| group).collect()
     }
 
@@ -348,7 +374,7 @@ impl Outages {
     pub fn is_back(&self, fault: usize) -> bool {
         let outages = self.lock();
         let mut groups = outages[fault].writes.iter();
-        groups.all(|service| service.back.is_some())
+        groups.all(|service| service.recovered_at.is_some())
     }
 
     /// The longer of the outages of writes and reads that a fault caused; `None` if either had not
@@ -365,7 +391,7 @@ impl Outages {
     /// Whether the fault took effect, and the clients sent such operations.
     pub fn is_measured(&self, fault: usize, traffic: Traffic) -> bool {
         let fault = &self.lock()[fault];
-        fault.moments.struck.is_some()
+        fault.times.injected_at.is_some()
             && match traffic {
                 Traffic::WRITES => fault.has_client_writes,
                 _ => fault.groups(traffic).is_some(),
@@ -376,7 +402,7 @@ impl Outages {
     /// was not [measured](Self::is_measured).
     pub fn of_traffic(&self, fault: usize, traffic: Traffic) -> Option<Away> {
         let fault = &self.lock()[fault];
-        let away = fault.away(traffic)?;
+        let gap = fault.away(traffic)?;
         // If no operation of this kind was waiting, the clients of a closed loop may all have been
         // waiting with the other kind. Their outage then lasted beyond the nodes' recovery.
         let kind = match traffic.kind {
@@ -386,11 +412,11 @@ impl Outages {
         let other = fault.away(Traffic { kind, ..traffic });
         let mut groups = fault.groups(traffic)?.iter();
         let was_absent =
-            fault.moments.began.is_none() && groups.all(|group| group.clients_waited.is_none());
+            fault.times.armed_at.is_none() && groups.all(|group| group.clients_waited.is_none());
         Some(
             other
                 .filter(|_| was_absent)
-                .map_or(away, |other| longer(other, away)),
+                .map_or(gap, |other| longer(other, gap)),
         )
     }
 
@@ -398,13 +424,15 @@ impl Outages {
     /// and for a fault with delayed effect.
     pub fn nodes_recovered(&self, fault: usize) -> Option<Duration> {
         let Fault {
-            moments, writes, ..
+            times: moments,
+            writes,
+            ..
         } = &self.lock()[fault];
-        let struck = moments.struck.filter(|_| moments.began.is_none())?;
-        let back = writes
-            .iter()
-            .try_fold(struck, |last, group| Some(last.max(group.back?)))?;
-        Some(back - struck)
+        let injected_at = moments.injected_at.filter(|_| moments.armed_at.is_none())?;
+        let recovered_at = writes.iter().try_fold(injected_at, |last, group| {
+            Some(last.max(group.recovered_at?))
+        })?;
+        Some(recovered_at - injected_at)
     }
 
     /// How long after a fault the nodes served again, if the measured clients took noticeably longer.
@@ -415,10 +443,10 @@ impl Outages {
 }
 
 /// Records the start of a new fault as the `next` of all earlier ones.
-fn follows(outages: &mut [Fault], at: Duration) {
-    let moments = outages.iter_mut().map(|outage| &mut outage.moments);
-    for earlier in moments.filter(|moments| moments.struck.is_some()) {
-        earlier.next.get_or_insert(at);
+fn mark_next_fault(outages: &mut [Fault], now: Duration) {
+    let fault_times = outages.iter_mut().map(|outage| &mut outage.times);
+    for earlier in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
+        earlier.next.get_or_insert(now);
     }
 }
 
@@ -430,8 +458,8 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn lasted(outages: &Outages, fault: usize) -> Option<Duration> {
-        outages.away(fault).map(|away| away.lasted)
+    fn outage_duration(outages: &Outages, fault: usize) -> Option<Duration> {
+        outages.away(fault).map(|gap| gap.lasted)
     }
 
     #[test]
@@ -440,13 +468,13 @@ mod tests {
         outages.done(0, ms(1), ms(2));
         outages.struck(0, ms(10));
         outages.done(0, ms(9), ms(11));
-        assert_eq!(lasted(&outages, 0), None);
+        assert_eq!(outage_duration(&outages, 0), None);
         outages.done(0, ms(50), ms(60));
         outages.done(0, ms(40), ms(55));
         outages.done(0, ms(70), ms(80));
-        assert_eq!(lasted(&outages, 0), Some(ms(45)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(45)));
         assert!(outages.is_back(0) && !outages.is_back(1));
-        assert_eq!(lasted(&outages, 1), None);
+        assert_eq!(outage_duration(&outages, 1), None);
     }
 
     /// Paxos under `kill:leader` with four clients: the survivors serve immediately, but every client
@@ -463,7 +491,7 @@ mod tests {
         outages.done(0, ms(1_100), ms(1_102));
         // A later timeout is not part of this outage.
         outages.undone(0, ms(1_100), ms(2_100));
-        assert_eq!(lasted(&outages, 0), Some(ms(1_002)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(1_002)));
         assert_eq!(outages.served_earlier(0), Some(ms(78)));
     }
 
@@ -479,7 +507,7 @@ mod tests {
         // Only some clients call the dead node.
         outages.done(1, ms(177), ms(179));
         outages.undone(1, ms(99), ms(1_099));
-        assert_eq!(lasted(&outages, 0), Some(ms(79)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(79)));
         assert_eq!(outages.served_earlier(0), None);
     }
 
@@ -490,9 +518,9 @@ mod tests {
         outages.done(0, ms(11), ms(12));
         outages.done(2, ms(20), ms(90));
         assert_eq!(outages.waiting(0), [1]);
-        assert_eq!(lasted(&outages, 0), None);
+        assert_eq!(outage_duration(&outages, 0), None);
         outages.done(1, ms(30), ms(40));
-        assert_eq!(lasted(&outages, 0), Some(ms(80)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(80)));
     }
 
     /// The old leader keeps serving for a while, so its next operation does not end the outage.
@@ -505,11 +533,11 @@ mod tests {
         outages.done(0, ms(11), ms(12));
         outages.done(0, ms(13), ms(310));
         outages.done(0, ms(310), ms(320));
-        let away = Away {
+        let gap = Away {
             since: ms(13),
             lasted: ms(297),
         };
-        assert_eq!(outages.away(0), Some(away));
+        assert_eq!(outages.away(0), Some(gap));
     }
 
     #[test]
@@ -519,9 +547,9 @@ mod tests {
         outages.struck(0, ms(11));
         outages.done(0, ms(11), ms(12));
         outages.undone(0, ms(13), ms(1_013));
-        assert_eq!(lasted(&outages, 0), None);
+        assert_eq!(outage_duration(&outages, 0), None);
         outages.done(0, ms(1_013), ms(1_020));
-        assert_eq!(lasted(&outages, 0), Some(ms(1_007)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(1_007)));
     }
 
     /// The members of many groups change one after another, which may take longer than the measured time.
@@ -532,10 +560,14 @@ mod tests {
         outages.done(0, ms(11), ms(12));
         outages.done(1, ms(12), ms(20));
         outages.struck(0, ms(500));
-        assert_eq!(lasted(&outages, 0), Some(ms(8)));
-        // It began before the last one that was done.
+        assert_eq!(outage_duration(&outages, 0), Some(ms(8)));
+        // This operation began before the last successful operation.
         outages.undone(1, ms(19), ms(1_019));
-        assert_eq!(lasted(&outages, 0), None, "it was given up after that one");
+        assert_eq!(
+            outage_duration(&outages, 0),
+            None,
+            "it was given up after that one"
+        );
     }
 
     #[test]
@@ -545,10 +577,10 @@ mod tests {
         outages.struck(0, ms(11));
         outages.done(0, ms(11), ms(12));
         outages.done(0, ms(500), ms(501));
-        assert_eq!(lasted(&outages, 0), Some(ms(1)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(1)));
         // An earlier one took long, and ends now.
         outages.done(0, ms(20), ms(502));
-        assert_eq!(lasted(&outages, 0), Some(ms(481)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(481)));
     }
 
     #[test]
@@ -559,33 +591,29 @@ mod tests {
         outages.done(0, ms(11), ms(30));
         outages.struck(1, ms(40));
         outages.done(0, ms(500), ms(540));
-        assert_eq!(lasted(&outages, 0), Some(ms(19)));
-        assert_eq!(lasted(&outages, 1), Some(ms(500)));
+        assert_eq!(outage_duration(&outages, 0), Some(ms(19)));
+        assert_eq!(outage_duration(&outages, 1), Some(ms(500)));
     }
 
     #[test]
     fn a_lease_read_ends_no_outage() {
         let outages = Outages::new(1, 1);
-        let read = |started, ended, is_done| {
-            outages.record(Traffic::READS, 0, (ms(started), ms(ended)), is_done)
+        let read = |started, ended_at, is_done| {
+            outages.record(Traffic::READS, 0, (ms(started), ms(ended_at)), is_done)
         };
-        let reads = || {
-            outages
-                .of_traffic(0, Traffic::READS)
-                .map(|away| away.lasted)
-        };
+        let reads = || outages.of_traffic(0, Traffic::READS).map(|gap| gap.lasted);
         outages.struck(0, ms(100));
         read(110, 111, true);
         assert!(!outages.is_back(0) && !outages.is_measured(0, Traffic::WRITES));
         // The lease has expired.
         read(900, 1_900, false);
-        assert_eq!((lasted(&outages, 0), reads()), (None, None));
+        assert_eq!((outage_duration(&outages, 0), reads()), (None, None));
         outages.done(0, ms(2_000), ms(2_100));
         read(1_900, 2_100, true);
         // A later stall has another cause.
         read(2_200, 9_000, true);
         assert_eq!(
-            (lasted(&outages, 0), reads()),
+            (outage_duration(&outages, 0), reads()),
             (Some(ms(2_000)), Some(ms(1_200)))
         );
     }
@@ -595,15 +623,15 @@ mod tests {
         let outages = Outages::new(1, 1);
         let sites = [0, 1, 2].map(|site| Traffic::new(Some(site), Kind::Write));
         outages.struck(0, ms(100));
-        for (site, started, ended, is_done) in [
+        for (site, started, ended_at, is_done) in [
             (0, 101, 115, true),
             (1, 99, 320, false),
             (1, 320, 350, true),
             (2, 99, 1_099, false),
         ] {
-            outages.record(sites[site], 0, (ms(started), ms(ended)), is_done);
+            outages.record(sites[site], 0, (ms(started), ms(ended_at)), is_done);
         }
-        let of_sites = sites.map(|site| outages.of_traffic(0, site).map(|away| away.lasted));
+        let of_sites = sites.map(|site| outages.of_traffic(0, site).map(|gap| gap.lasted));
         assert_eq!(of_sites, [Some(ms(15)), Some(ms(250)), None]);
         assert_eq!(outages.nodes_recovered(0), Some(ms(15)));
         assert!(!outages.is_measured(0, Traffic::READS));

@@ -63,7 +63,7 @@ pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
     load.store(&mut client, UNUSED_KEY).await;
     // Any other result would also occur in the run, where it is counted.
     match load.refusals.for_good() {
-        Some(why) => Err(refused(load.workload.payload, why)),
+        Some(reason) => Err(refused(load.workload.payload, reason)),
         None => Ok(()),
     }
 }
@@ -95,29 +95,29 @@ pub async fn fill<C: Caller>(
                     return Ok(());
                 }
                 while load.store(&mut client, key).await != Outcome::Done {
-                    if let Some(why) = load.refusals.for_good() {
-                        return Err(refused(load.workload.payload, why));
+                    if let Some(reason) = load.refusals.for_good() {
+                        return Err(refused(load.workload.payload, reason));
                     }
                 }
                 written.fetch_add(1, Relaxed);
             }
         });
     }
-    let began = Instant::now();
-    let (mut looks, mut before, mut moved) = (interval(PROGRESS_INTERVAL), 0, began);
+    let started_at = Instant::now();
+    let (mut ticker, mut before, mut moved) = (interval(PROGRESS_INTERVAL), 0, started_at);
     loop {
         tokio::select! {
             ended = writers.join_next() => match ended {
                 None => break,
                 Some(ended) => ended??,
             },
-            _ = looks.tick() => {
+            _ = ticker.tick() => {
                 let now = written.load(Relaxed);
                 if now > before {
                     (before, moved) = (now, Instant::now());
                 }
                 written_so_far(now);
-                let elapsed = began.elapsed();
+                let elapsed = started_at.elapsed();
                 if moved.elapsed() > STALL_TIMEOUT
                     || elapsed > PRELOAD_TIMEOUT
                     || is_far_too_slow(now, keys, elapsed)
@@ -144,31 +144,26 @@ impl<C: Caller> Load<C> {
         let group = self.groups.of(client.number, question.operation.as_ref());
         let (started, body) = (self.now(), question.body.clone());
         let (outcome, response) = self
-            .ask(client, started, group, client.sequence(), body)
+            .request_once(client, started, group, client.sequence(), body)
             .await;
         // The run's clock starts after the preload.
-        let moments = (Duration::ZERO, Duration::ZERO);
+        let times = (Duration::ZERO, Duration::ZERO);
         // Probes write the key that no client uses, so the checker must not see it.
         if key != UNUSED_KEY && question.transaction.is_some() {
-            self.records.transacted(
-                client.number,
-                &question,
-                moments,
-                outcome,
-                response.as_ref(),
-            );
+            self.records
+                .transacted(client.number, &question, times, outcome, response.as_ref());
         } else if key != UNUSED_KEY {
             let result = response.as_ref().and_then(crate::app::kv::result);
             self.records
-                .remember(client.number, question.operation, moments, outcome, result);
+                .remember(client.number, question.operation, times, outcome, result);
         }
         outcome
     }
 }
 
 /// The error for operations that the nodes always reject.
-fn refused(payload: usize, why: &str) -> anyhow::Error {
+fn refused(payload: usize, reason: &str) -> anyhow::Error {
     anyhow!(
-        "operations with values of {payload} bytes are rejected: {why}; use a smaller --payload"
+        "operations with values of {payload} bytes are rejected: {reason}; use a smaller --payload"
     )
 }

@@ -76,7 +76,7 @@ pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
 }
 
 /// One operation on a key that no client uses, so that it disturbs no client and is not in the history.
-async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, within: Duration) -> bool {
+async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, timeout: Duration) -> bool {
     let workload = Workload {
         keys: 1,
         zipf: 0.0,
@@ -91,8 +91,8 @@ async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, within: 
     };
     let (caller, id) = (&load.caller, client.id);
     if client.keeps_session() {
-        let opening = caller.call(replica, id, Sequence(0), Bytes::new(), within);
-        let is_open = matches!(opening.await, Ok(Answer::Done(_)));
+        let open_session = caller.call(replica, id, Sequence(0), Bytes::new(), timeout);
+        let is_open = matches!(open_session.await, Ok(Answer::Done(_)));
         // A log commits an entry to open a session. A second commit would prolong the outage.
         if !is_open || load.contract == Contract::ReplicatedLog {
             return is_open;
@@ -103,7 +103,7 @@ async fn once<C: Caller>(load: &Load<C>, replica: Replica, part: usize, within: 
         Contract::Register => client.write_to(u64::MAX - u64::from(replica.node.0)),
         _ => client.probe(part),
     };
-    let asked = caller.call(replica, id, client.sequence(), question.body, within);
-    let response = asked.await;
+    let call = caller.call(replica, id, client.sequence(), question.body, timeout);
+    let response = call.await;
     response.is_ok_and(|response| client.outcome(&response) == Outcome::Done)
 }

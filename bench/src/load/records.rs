@@ -125,22 +125,22 @@ impl ClientRecords {
 
     fn end(
         &mut self,
-        begun: Begun,
-        ended: Duration,
+        pending: Begun,
+        ended_at: Duration,
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
         let sample = Sample {
-            intended: begun.intended,
-            started: begun.started,
-            ended,
-            kind: begun.kind,
+            intended: pending.intended,
+            started: pending.started,
+            ended: ended_at,
+            kind: pending.kind,
             outcome,
         };
         let is_empty = is_nothing(result.as_ref());
-        self.record(begun.client, Event::Ended { sample, is_empty });
-        let moments = (begun.started, ended);
-        self.remember(begun.client, begun.operation, moments, outcome, result);
+        self.record(pending.client, Event::Ended { sample, is_empty });
+        let times = (pending.started, ended_at);
+        self.remember(pending.client, pending.operation, times, outcome, result);
     }
 
     /// Records an event for the figures.
@@ -172,7 +172,7 @@ impl ClientRecords {
         &mut self,
         client: u32,
         operation: Option<kv::Operation>,
-        (started, ended): (Duration, Duration),
+        (started, ended_at): (Duration, Duration),
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
@@ -182,7 +182,7 @@ impl ClientRecords {
         let (returned, outcome) = match outcome {
             // Certainly not executed, so it is not part of the history.
             Outcome::Failed | Outcome::Aborted => return,
-            Outcome::Done => (Some(time(ended)), result.map(brief_result)),
+            Outcome::Done => (Some(time(ended_at)), result.map(brief_result)),
             Outcome::Timeout | Outcome::Unknown => (None, None),
         };
         history.push(Entry {
@@ -261,26 +261,33 @@ impl RecordShards {
         self.shard(client).recorder.issue(intended);
     }
 
-    /// Records that a client was idle at `intended`, but started the operation `by` later.
-    pub fn late(&self, client: u32, intended: Duration, by: Duration) {
-        self.shard(client)
-            .record(client, Event::Late { intended, by });
+    /// Records that a client was idle at `intended`, but started the operation late by `lateness`.
+    pub fn late(&self, client: u32, intended: Duration, lateness: Duration) {
+        self.shard(client).record(
+            client,
+            Event::Late {
+                intended,
+                by: lateness,
+            },
+        );
     }
 
     /// Records an aborted attempt of an operation that continues.
-    pub(super) fn retried(&self, client: u32, at: Duration) {
-        self.shard(client).record(client, Event::Retried { at });
+    pub(super) fn retried(&self, client: u32, index: Duration) {
+        self.shard(client)
+            .record(client, Event::Retried { at: index });
     }
 
     /// Records the end of an operation. `result` is its response, if it completed.
     pub fn end(
         &self,
-        begun: Begun,
-        ended: Duration,
+        pending: Begun,
+        ended_at: Duration,
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
-        self.shard(begun.client).end(begun, ended, outcome, result);
+        self.shard(pending.client)
+            .end(pending, ended_at, outcome, result);
     }
 
     /// Records a preload write or a final read, for the checker only.
@@ -288,12 +295,12 @@ impl RecordShards {
         &self,
         client: u32,
         operation: Option<kv::Operation>,
-        moments: (Duration, Duration),
+        times: (Duration, Duration),
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
         self.shard(client)
-            .remember(client, operation, moments, outcome, result);
+            .remember(client, operation, times, outcome, result);
     }
 
     /// Records the outcome of a transfer, for the checker only.
@@ -311,15 +318,15 @@ impl RecordShards {
         &self,
         client: u32,
         question: &Question,
-        (started, ended): (Duration, Duration),
+        (started, ended_at): (Duration, Duration),
         outcome: Outcome,
-        answer: Option<&Answer>,
+        response: Option<&Answer>,
     ) {
         let Some(transaction) = question.transaction.filter(|_| self.checks) else {
             return;
         };
-        let moments = (time(started), time(ended));
-        if let Some(entry) = transaction.entry(moments, outcome, answer) {
+        let times = (time(started), time(ended_at));
+        if let Some(entry) = transaction.entry(times, outcome, response) {
             self.shard(client)
                 .transactions
                 .get_or_insert_default()
@@ -380,11 +387,11 @@ impl RecordShards {
             }
             all.found_nothing += records.found_nothing;
             all.retries += records.retries;
-            if let (Some(all), Some(more)) = (&mut all.history, records.history) {
-                all.extend(more);
+            if let (Some(all), Some(additional)) = (&mut all.history, records.history) {
+                all.extend(additional);
             }
-            if let (Some(all), Some(more)) = (&mut all.transactions, records.transactions) {
-                all.extend(more);
+            if let (Some(all), Some(additional)) = (&mut all.transactions, records.transactions) {
+                all.extend(additional);
             }
         }
         all
@@ -405,9 +412,9 @@ const fn effects(outcome: Outcome) -> (u64, u64) {
     }
 }
 
-fn add((done, open): &mut (u64, u64), more: (u64, u64)) {
-    *done += more.0;
-    *open += more.1;
+fn add((done, open): &mut (u64, u64), increment: (u64, u64)) {
+    *done += increment.0;
+    *open += increment.1;
 }
 
 /// Whether a read returned no value.
@@ -416,7 +423,7 @@ fn is_nothing(result: Option<&kv::Outcome>) -> bool {
 }
 
 /// Longer values are shortened: a history of thousands of reads per second would not fit into memory.
-const KEPT_WHOLE: usize = 64;
+const MAX_FULL_VALUE_BYTES: usize = 64;
 
 fn brief_operation(operation: kv::Operation) -> kv::Operation {
     match operation {
@@ -446,16 +453,16 @@ fn brief_result(result: kv::Outcome) -> kv::Outcome {
 /// Shortens a value to its unique prefix plus a hash of the whole value, so that a different suffix
 /// is still detected.
 fn brief(value: Bytes) -> Bytes {
-    if value.len() <= KEPT_WHOLE {
+    if value.len() <= MAX_FULL_VALUE_BYTES {
         return value;
     }
     let mut hasher = DefaultHasher::new();
     hasher.write(&value);
     let hash = hasher.finish().to_le_bytes();
-    [&value[..KEPT_WHOLE], &hash].concat().into()
+    [&value[..MAX_FULL_VALUE_BYTES], &hash].concat().into()
 }
 
 /// Converts a time in the run to the checker's time.
-fn time(moment: Duration) -> Time {
-    Time::from_nanos(u64::try_from(moment.as_nanos()).unwrap_or(u64::MAX))
+fn time(time: Duration) -> Time {
+    Time::from_nanos(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
 }

@@ -9,20 +9,20 @@ use std::{
 /// Error messages of nodes and of the transport.
 #[derive(Default)]
 pub struct Refusals {
-    often: Mutex<SortedMap<String, u64>>,
+    counts: Mutex<SortedMap<String, u64>>,
     for_good: OnceLock<String>,
 }
 
 impl Refusals {
     /// Records a rejection that may be temporary.
-    pub fn note(&self, why: &impl Display) {
-        *self.lock().entry(why.to_string()).or_default() += 1;
+    pub fn note(&self, reason: &impl Display) {
+        *self.lock().entry(reason.to_string()).or_default() += 1;
     }
 
     /// Records a rejection that the same operation would always get.
-    pub fn note_for_good(&self, why: &impl Display) {
-        self.note(why);
-        self.for_good.get_or_init(|| why.to_string());
+    pub fn note_for_good(&self, reason: &impl Display) {
+        self.note(reason);
+        self.for_good.get_or_init(|| reason.to_string());
     }
 
     /// The first permanent rejection.
@@ -32,12 +32,12 @@ impl Refusals {
 
     /// The most common rejection.
     pub fn most_common(&self) -> Option<String> {
-        let often = self.lock();
-        let most = often.iter().max_by_key(|(_, times)| **times)?;
-        Some(most.0.clone())
+        let counts = self.lock();
+        let most_frequent = counts.iter().max_by_key(|(_, times)| **times)?;
+        Some(most_frequent.0.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, SortedMap<String, u64>> {
-        self.often.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -38,18 +38,18 @@ struct Reading {
     /// For each group, whether it timed out. Its remaining keys are then skipped.
     silent: Vec<AtomicBool>,
     /// Timeout for a group, which may have to elect a leader first.
-    within: Duration,
+    timeout: Duration,
 }
 
-/// Reads all written keys, and periodically calls `at` with the number begun and the total.
+/// Reads all written keys, and periodically calls `on_progress` with the number begun and the total.
 /// Describes those that could not be read: `7 of 40 keys`.
 ///
 /// # Errors
 /// When the workload is invalid.
 pub async fn read_written<C: Caller>(
     load: &Arc<Load<C>>,
-    within: Duration,
-    mut at: impl FnMut(usize, usize),
+    time_limit: Duration,
+    mut on_progress: impl FnMut(usize, usize),
 ) -> anyhow::Result<Option<String>> {
     let keys: Vec<_> = load.records.written().into_iter().collect();
     let count = keys.len();
@@ -57,7 +57,7 @@ pub async fn read_written<C: Caller>(
         keys,
         next: AtomicUsize::new(0),
         silent: (0..load.groups.count()).map(|_| false.into()).collect(),
-        within,
+        timeout: time_limit,
     });
     let mut readers = JoinSet::new();
     // The cluster has already served this many clients. Large values need fewer readers, or they
@@ -82,23 +82,26 @@ pub async fn read_written<C: Caller>(
             unread
         });
     }
-    let unread = sum(readers, || at(reading.next.load(Relaxed).min(count), count)).await?;
+    let unread = sum(readers, || {
+        on_progress(reading.next.load(Relaxed).min(count), count)
+    })
+    .await?;
     Ok((unread > 0).then(|| format!("{unread} of {count} keys")))
 }
 
-/// Sums the readers' counts of unread keys, and calls `look` periodically.
+/// Sums the readers' counts of unread keys, and calls `on_progress` periodically.
 pub(super) async fn sum(
     mut readers: JoinSet<usize>,
-    mut look: impl FnMut(),
+    mut on_progress: impl FnMut(),
 ) -> anyhow::Result<usize> {
-    let (mut looks, mut unread) = (interval(PROGRESS_INTERVAL), 0);
+    let (mut ticker, mut unread) = (interval(PROGRESS_INTERVAL), 0);
     loop {
         tokio::select! {
             ended = readers.join_next() => match ended {
                 None => return Ok(unread),
                 Some(ended) => unread += ended?,
             },
-            _ = looks.tick() => look(),
+            _ = ticker.tick() => on_progress(),
         }
     }
 }
@@ -106,7 +109,7 @@ pub(super) async fn sum(
 impl<C: Caller> Load<C> {
     /// Reads a key, and records it for the checker only. Returns whether that succeeded.
     async fn reread(&self, client: &mut LoadClient, key: &Bytes, reading: &Reading) -> bool {
-        let until = self.now() + reading.within;
+        let until = self.now() + reading.timeout;
         loop {
             let question = client.get(key.clone());
             let group = self.groups.of(client.number, question.operation.as_ref());
@@ -119,13 +122,13 @@ impl<C: Caller> Load<C> {
                 return false;
             }
             let (outcome, response) = self
-                .ask(client, started, group, client.sequence(), question.body)
+                .request_once(client, started, group, client.sequence(), question.body)
                 .await;
             if outcome == Outcome::Done {
                 let result = response.as_ref().and_then(crate::app::kv::result);
-                let moments = (started, self.now());
+                let times = (started, self.now());
                 self.records
-                    .remember(client.number, question.operation, moments, outcome, result);
+                    .remember(client.number, question.operation, times, outcome, result);
                 return true;
             }
             sleep(PAUSE).await;

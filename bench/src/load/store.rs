@@ -42,8 +42,10 @@ impl Accounts {
     }
 
     /// The zero-based indexes of the shards that hold these accounts.
-    fn concerned(self) -> SortedSet<usize> {
-        self.keys().map(|key| place(&key, self.shards)).collect()
+    fn shard_indexes(self) -> SortedSet<usize> {
+        self.keys()
+            .map(|key| shard_index(&key, self.shards))
+            .collect()
     }
 
     /// Returns a transaction that changes all accounts, and its encoded body.
@@ -54,7 +56,7 @@ impl Accounts {
             value: value.clone(),
         });
         // Put the note on the first account's shard, so that it involves no additional shard.
-        let shard = place(&key(self.number, 0), self.shards);
+        let shard = shard_index(&key(self.number, 0), self.shards);
         let note = Step::Put {
             key: key_at(shard, self.number, self.shards),
             value: note,
@@ -98,18 +100,18 @@ fn key(number: u64, bank: u16) -> Bytes {
 /// A key on this shard that is not an account.
 fn key_at(shard: usize, number: u64, shards: u16) -> Bytes {
     let keys = (BANKS_MAX as u16..).map(|extra| key(number, extra));
-    let mut fitting = keys.filter(|key| place(key, shards) == shard);
-    fitting.next().expect("a hash reaches every shard")
+    let mut shard_keys = keys.filter(|key| shard_index(key, shards) == shard);
+    shard_keys.next().expect("a hash reaches every shard")
 }
 
-fn place(key: &[u8], shards: u16) -> usize {
+fn shard_index(key: &[u8], shards: u16) -> usize {
     usize::from(shard_of(key, shards).0) - 1
 }
 
 /// Classifies a response.
-pub(super) fn outcome(answer: &Answer) -> Outcome {
-    let Answer::Done(body) = answer else {
-        return app::outcome(answer);
+pub(super) fn outcome(response: &Answer) -> Outcome {
+    let Answer::Done(body) = response else {
+        return app::outcome(response);
     };
     match store::Outcome::decode(body.clone()) {
         Ok(store::Outcome::Refused { .. }) => Outcome::Aborted,
@@ -122,16 +124,16 @@ pub(super) fn outcome(answer: &Answer) -> Outcome {
 impl Transaction {
     /// The zero-based indexes of the shards that the transaction touches.
     pub fn concerned(self) -> SortedSet<usize> {
-        self.accounts.concerned()
+        self.accounts.shard_indexes()
     }
 
     /// The entry for the checker. `None` if the transaction certainly had no effect, or is a read
     /// without a response.
     pub fn entry(
         self,
-        (invoked, ended): (Time, Time),
+        (invoked, ended_at): (Time, Time),
         outcome: Outcome,
-        answer: Option<&Answer>,
+        response: Option<&Answer>,
     ) -> Option<Entry> {
         let is_done = match outcome {
             Outcome::Done => true,
@@ -142,12 +144,12 @@ impl Transaction {
         let accounts = (0..u64::from(banks)).map(|bank| number * BANKS_MAX + bank);
         let (appended, read) = match self.reads {
             false => (accounts.collect(), Vec::new()),
-            true => (Vec::new(), accounts.zip(lists(answer?)?).collect()),
+            true => (Vec::new(), accounts.zip(lists(response?)?).collect()),
         };
         Some(Entry {
             element: self.element,
             invoked,
-            returned: is_done.then_some(ended),
+            returned: is_done.then_some(ended_at),
             appended,
             read,
         })
@@ -160,8 +162,8 @@ pub(super) fn changed(entry: &Entry) -> Option<u64> {
 }
 
 /// The changes of each account that was read.
-fn lists(answer: &Answer) -> Option<Vec<Vec<u64>>> {
-    let Answer::Done(body) = answer else {
+fn lists(response: &Answer) -> Option<Vec<Vec<u64>>> {
+    let Answer::Done(body) = response else {
         return None;
     };
     let Ok(store::Outcome::Values { items }) = store::Outcome::decode(body.clone()) else {
@@ -193,9 +195,12 @@ mod tests {
             let Ok(Operation::Transact { steps }) = Operation::decode(body) else {
                 panic!("a change is a transaction")
             };
-            let shards: SortedSet<_> = steps.iter().map(|step| place(step.key(), 4)).collect();
+            let shards: SortedSet<_> = steps
+                .iter()
+                .map(|step| shard_index(step.key(), 4))
+                .collect();
             assert_eq!(steps.len(), 4);
-            assert_eq!(shards, accounts.concerned());
+            assert_eq!(shards, accounts.shard_indexes());
         }
     }
 
@@ -205,30 +210,30 @@ mod tests {
             let Ok(Operation::Transact { steps }) = Operation::decode(probe(shard, 64)) else {
                 panic!("a probe is a transaction")
             };
-            assert_eq!(place(steps[0].key(), 64), shard);
+            assert_eq!(shard_index(steps[0].key(), 64), shard);
         }
     }
 
     #[test]
     fn history_includes_every_transaction_that_may_have_taken_effect() {
-        let moments = (Time::from_nanos(1), Time::from_nanos(2));
+        let times = (Time::from_nanos(1), Time::from_nanos(2));
         let (change, _) = ACCOUNTS.change(7, Bytes::new());
         let (read, _) = ACCOUNTS.read(8);
-        let unknown = change.entry(moments, Outcome::Timeout, None);
+        let unknown = change.entry(times, Outcome::Timeout, None);
         let unknown = unknown.expect("it may have taken effect");
         assert_eq!(
             (unknown.returned, &unknown.appended[..]),
             (None, &[160, 161, 162][..])
         );
-        assert_eq!(change.entry(moments, Outcome::Aborted, None), None);
-        assert_eq!(read.entry(moments, Outcome::Timeout, None), None);
+        assert_eq!(change.entry(times, Outcome::Aborted, None), None);
+        assert_eq!(read.entry(times, Outcome::Timeout, None), None);
         let item = |value: &[u64]| store::Item {
             version: None,
             value: Some(value.iter().flat_map(|e| e.to_le_bytes()).collect()),
         };
         let items = vec![item(&[7, 9]), store::Item::default(), item(&[7])];
-        let answer = Answer::Done(encode(&store::Outcome::Values { items }));
-        let read = read.entry(moments, Outcome::Done, Some(&answer));
+        let response = Answer::Done(encode(&store::Outcome::Values { items }));
+        let read = read.entry(times, Outcome::Done, Some(&response));
         let read = read.expect("the read has a response").read;
         assert_eq!(read, [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]);
     }

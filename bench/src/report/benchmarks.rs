@@ -74,11 +74,11 @@ pub fn tables(directory: &Path, since: SystemTime) -> String {
     render(&measurements)
 }
 
-fn collect(directory: &Path, since: SystemTime, found: &mut Vec<Measurement>) {
-    found.extend(read(&directory.join("new"), since));
+fn collect(directory: &Path, since: SystemTime, measurements: &mut Vec<Measurement>) {
+    measurements.extend(read(&directory.join("new"), since));
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect(&entry.path(), since, found);
+            collect(&entry.path(), since, measurements);
         }
     }
 }
@@ -129,12 +129,12 @@ fn cell(measurement: &Measurement) -> Option<Cell> {
         }
         _ => return None,
     };
-    let mut words = vec![row.clone()];
+    let mut cells = vec![row.clone()];
     let mut numbers = Vec::new();
     for parameter in parts[2].split('_') {
         let (name, value) = parameter.split_at(parameter.find(|c: char| c.is_ascii_digit())?);
         numbers.push((value.parse::<f64>().ok()? * 1e3) as u64);
-        words.push(match name {
+        cells.push(match name {
             "n" => format!("{value} nodes"),
             "w" => format!("{value} in flight"),
             "c" if value == "1" => "1 client".to_owned(),
@@ -146,7 +146,7 @@ fn cell(measurement: &Measurement) -> Option<Cell> {
     Some(Cell {
         table,
         order: (kind, row, numbers),
-        row: words.join(", "),
+        row: cells.join(", "),
         algorithm: algorithm.to_owned(),
         text,
     })
@@ -177,7 +177,7 @@ fn render(measurements: &[Measurement]) -> String {
 
 fn table(cells: &[&Cell]) -> String {
     let mut algorithms: Vec<&str> = cells.iter().map(|cell| cell.algorithm.as_str()).collect();
-    let position = |name: &str| ORDER.iter().position(|known| *known == name);
+    let position = |name: &str| ORDER.iter().position(|candidate| *candidate == name);
     algorithms.sort_by_key(|name| (position(name).unwrap_or(ORDER.len()), *name));
     algorithms.dedup();
     let header = ["benchmark"].into_iter().chain(algorithms.iter().copied());
@@ -222,8 +222,11 @@ mod tests {
             fs::write(new.join("estimates.json"), estimates).unwrap();
         }
         let text = tables(&directory, SystemTime::UNIX_EPOCH);
-        let later = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));
-        assert_eq!(later, "", "results of earlier invocations are left out");
+        let future_tables = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));
+        assert_eq!(
+            future_tables, "",
+            "results of earlier invocations are left out"
+        );
         let notes = text
             .lines()
             .filter_map(|line| line.strip_prefix("- ")?.split(':').next());
@@ -247,13 +250,13 @@ mod tests {
             "saved under another clock"
         );
         let rows = text.lines().filter(|line| line.starts_with('│'));
-        let words = |row: &str| {
+        let normalize = |row: &str| {
             row.trim_matches('│')
                 .split_whitespace()
                 .collect::<Vec<_>>()
                 .join(" ")
         };
-        let rows: Vec<_> = rows.map(words).filter(|row| !row.is_empty()).collect();
+        let rows: Vec<_> = rows.map(normalize).filter(|row| !row.is_empty()).collect();
         assert_eq!(
             rows,
             [

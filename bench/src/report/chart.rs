@@ -92,9 +92,9 @@ pub(super) struct Style {
 impl Style {
     /// A solid line in the colour of an algorithm, which is the same in every report.
     pub(super) fn of(algorithm: &str) -> Self {
-        let known = COLOURED.iter().position(|name| *name == algorithm);
+        let colour_index = COLOURED.iter().position(|name| *name == algorithm);
         let hash = algorithm.bytes().map(usize::from).sum::<usize>();
-        let hue = known.unwrap_or(COLOURED.len() + hash % (PALETTE.len() - COLOURED.len()));
+        let hue = colour_index.unwrap_or(COLOURED.len() + hash % (PALETTE.len() - COLOURED.len()));
         Self { hue, line: 0 }
     }
 
@@ -246,9 +246,9 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     svg(name, (0, 0), x, y, |chart| {
         for (style, run) in runs {
             let points: Vec<_> = rates(run).collect();
-            if let [only] = points[..] {
+            if let [only_point] = points[..] {
                 // A line through a single point is invisible, so draw a dot.
-                chart.draw_series(iter::once(Circle::new(only, 5, style.dot())))?;
+                chart.draw_series(iter::once(Circle::new(only_point, 5, style.dot())))?;
             }
             chart.draw_series(style.line(points, style.ink().stroke_width(2)))?;
         }
@@ -273,19 +273,19 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
             }
         }
         let mut previous = None;
-        for (at, label) in marks(runs) {
-            let line = vec![(at, 0.0), (at, top)];
+        for (at_s, label) in marks(runs) {
+            let line = vec![(at_s, 0.0), (at_s, top)];
             chart.draw_series(DashedLineSeries::new(line, 4, 4, FAULT.stroke_width(1)))?;
             if previous.replace(label.clone()).as_ref() == Some(&label) {
                 continue;
             }
-            let side = match at < 0.7 * right {
+            let side = match at_s < 0.7 * right {
                 true => text_anchor::HPos::Left,
                 false => text_anchor::HPos::Right,
             };
             let style = FONT.into_font().color(&FAULT);
             let style = style.pos(text_anchor::Pos::new(side, text_anchor::VPos::Top));
-            chart.draw_series(iter::once(Text::new(label, (at, top), style)))?;
+            chart.draw_series(iter::once(Text::new(label, (at_s, top), style)))?;
         }
         Ok(html! {})
     })
@@ -315,10 +315,11 @@ fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
 fn marks(runs: &[(Style, &Run)]) -> Vec<(f64, String)> {
     let mut marks: Vec<(f64, String)> = Vec::new();
     for fault in runs.iter().flat_map(|(_, run)| &run.faults) {
-        let (at, name) = (fault.at_s, format!("{} {}", fault.kind, fault.target));
-        let known = |(other, as_well): &(f64, String)| (other - at).abs() < 0.1 && *as_well == name;
-        if !marks.iter().any(known) {
-            marks.push((at, name));
+        let (at_s, name) = (fault.at_s, format!("{} {}", fault.kind, fault.target));
+        let is_duplicate =
+            |(other, other_name): &(f64, String)| (other - at_s).abs() < 0.1 && *other_name == name;
+        if !marks.iter().any(is_duplicate) {
+            marks.push((at_s, name));
         }
     }
     marks
@@ -349,7 +350,7 @@ pub(super) fn load(series: &[(Style, Vec<Point>)]) -> Option<String> {
                 chart.draw_series(style.line(whisker, ink.mix(0.6).stroke_width(2)))?;
             }
             let dots = medians.into_iter();
-            chart.draw_series(dots.map(|at| Circle::new(at, 5, style.dot())))?;
+            chart.draw_series(dots.map(|centre| Circle::new(centre, 5, style.dot())))?;
         }
         Ok(html! {})
     })
@@ -381,7 +382,11 @@ fn percentile(inverse: f64) -> String {
 
 /// Rows of charts as a file of their own: on white, with the legend below. Charts of a sweep have a
 /// note, and markers in the legend.
-pub(super) fn alone(rows: &[Vec<String>], key: &[(Style, String)], note: Option<&str>) -> String {
+pub(super) fn standalone_svg(
+    rows: &[Vec<String>],
+    key: &[(Style, String)],
+    note: Option<&str>,
+) -> String {
     const LINE: usize = 20;
     const MARGIN: usize = 20;
     let (chart_width, chart_height) = (SIZE.0 as usize, SIZE.1 as usize);
@@ -398,9 +403,9 @@ pub(super) fn alone(rows: &[Vec<String>], key: &[(Style, String)], note: Option<
     let placed = |row: usize, column: usize, chart: &str| {
         // A nested chart would fill the whole file unless it has a size.
         let (x, y) = (column * chart_width, row * chart_height);
-        let place =
+        let svg_tag =
             format!("<svg x=\"{x}\" y=\"{y}\" width=\"{chart_width}\" height=\"{chart_height}\"");
-        PreEscaped(chart.replacen("<svg", &place, 1))
+        PreEscaped(chart.replacen("<svg", &svg_tag, 1))
     };
     let file = html! {
         svg xmlns="http://www.w3.org/2000/svg" width=(width) height=(height)

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 #[doc(hidden)]
 #[must_use]
 pub fn flags_of(command: &str) -> BTreeSet<(&str, String)> {
-    let is_between = |letter: char| letter.is_whitespace() || matches!(letter, '\'' | '\\');
+    let is_separator =
+        |character: char| character.is_whitespace() || matches!(character, '\'' | '\\');
     let mut all = BTreeSet::new();
     for line in command.lines() {
         let mut flags: Vec<(&str, String)> = Vec::new();
-        for word in line.split(is_between) {
+        for word in line.split(is_separator) {
             if word.starts_with("--") {
                 let (flag, value) = word.split_once('=').unwrap_or((word, ""));
                 flags.push((flag, value.to_owned()));

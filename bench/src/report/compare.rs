@@ -29,7 +29,7 @@ const NEGLIGIBLE: f64 = 0.02;
 const REPETITIONS: usize = 5;
 /// If the ratio of the whole runs is more than this fraction outside the per-second interval, it is
 /// reported instead of the per-second ratio.
-const FAR: f64 = 0.1;
+const OUTLIER_MARGIN: f64 = 0.1;
 /// Seed of the resampling, so that a comparison can be repeated.
 const SEED: u64 = 1;
 
@@ -92,8 +92,8 @@ impl Change {
             what, metric, loss, ..
         } = self;
         match &self.medians {
-            Some([was, is]) if loss.is_infinite() => {
-                format!("{what}: {metric} went from {was} to {is}")
+            Some([old, new]) if loss.is_infinite() => {
+                format!("{what}: {metric} went from {old} to {new}")
             }
             _ => format!("{what}: {metric} is {:.1} % worse", 100.0 * loss),
         }
@@ -144,8 +144,8 @@ enum Side {
 }
 
 impl Side {
-    fn of(was: f64, is: f64) -> Self {
-        if is > was { Self::More } else { Self::Less }
+    fn of(old: f64, new: f64) -> Self {
+        if new > old { Self::More } else { Self::Less }
     }
 }
 
@@ -169,21 +169,21 @@ impl Diff {
         let mut comparison = Self::default();
         let mut pairs = Vec::new();
         for a in &ours {
-            let what = title(a);
+            let subject = title(a);
             let same = theirs.iter().find(|b| is_same(a.first(), b.first()));
             match same {
                 None => {
                     comparison
                         .left_out
-                        .push(format!("{what}: {}", why_unmatched(a.first(), &theirs)));
+                        .push(format!("{subject}: {}", why_unmatched(a.first(), &theirs)));
                     // The shares of a searched rate depend on the search, which is judged itself.
                     if is_ours(a) && a.first().share.is_none() {
-                        comparison.missing.push(what);
+                        comparison.missing.push(subject);
                     }
                 }
                 Some(b) if [a, b].iter().any(|g| !g.is_valid() || !g.is_safe()) => comparison
                     .left_out
-                    .push(format!("{what}: a run is invalid or broke a property")),
+                    .push(format!("{subject}: a run is invalid or broke a property")),
                 Some(b) if !is_same_rate(a, b) => {
                     let title = a.first().title();
                     let line = format!("{title}, shares of the searched rate: the rates differ");
@@ -194,18 +194,19 @@ impl Diff {
                 Some(b) => pairs.push((a, b)),
             }
         }
-        let judged: Vec<_> = pairs.iter().copied().filter(|(a, _)| is_ours(a)).collect();
-        let rounds = round_means(&judged);
+        let judged_pairs: Vec<_> = pairs.iter().copied().filter(|(a, _)| is_ours(a)).collect();
+        let rounds = round_means(&judged_pairs);
         let rows =
-            (judged.len() + usize::from(rounds.is_some()) + searched::count(first, second)).max(1);
+            (judged_pairs.len() + usize::from(rounds.is_some()) + searched::count(first, second))
+                .max(1);
         for (a, b) in pairs {
-            let what = title(a);
+            let subject = title(a);
             for metric in &METRICS {
-                match difference(&what, metric, a, b, rows) {
-                    Ok(found) => comparison.differences.extend(found),
-                    Err(why) => comparison
+                match difference(&subject, metric, a, b, rows) {
+                    Ok(differences) => comparison.differences.extend(differences),
+                    Err(error) => comparison
                         .left_out
-                        .push(format!("{what}, {}: {why}", metric.name)),
+                        .push(format!("{subject}, {}: {error}", metric.name)),
                 }
             }
         }
@@ -249,7 +250,7 @@ impl Diff {
     pub fn invalidated(first: &Report, second: &Report) -> Vec<String> {
         let (ours, theirs) = (groups(first), groups(second));
         let compared = theirs.iter().filter(|b| is_ours(b));
-        let spoilt = compared.filter(|b| {
+        let invalidated = compared.filter(|b| {
             let was_better = |a: &&Group<'_>| match b.is_safe() {
                 true => !b.is_valid() && a.is_valid() && a.is_safe(),
                 // This applies even if the first run was invalid.
@@ -258,9 +259,9 @@ impl Diff {
             let mut before = ours.iter().filter(was_better);
             before.any(|a| is_same(a.first(), b.first()))
         });
-        let named = |group: &Group<'_>| format!("{}: {}", title(group), reason(group));
+        let describe = |group: &Group<'_>| format!("{}: {}", title(group), reason(group));
         let lost = searched::lost_rates(first, second);
-        spoilt.map(named).chain(lost).collect()
+        invalidated.map(describe).chain(lost).collect()
     }
 
     /// The differences that are certainly worse by more than `share`, such as 0.05. Baselines and
@@ -371,11 +372,11 @@ fn cells(change: &Change) -> Vec<String> {
         Call::Open => "not resolved",
     };
     let dagger = if change.is_by_size() { " †" } else { "" };
-    let [was, is] = change.medians.clone().unwrap_or_default();
+    let [old, new] = change.medians.clone().unwrap_or_default();
     vec![
         change.metric.to_owned(),
-        was,
-        is,
+        old,
+        new,
         format!("{:.3}", ratio.value),
         interval.unwrap_or_else(|| "–".to_owned()),
         format!("{before}, {after}"),
@@ -406,7 +407,7 @@ fn why_unmatched(run: &Run, others: &[Group<'_>]) -> String {
 /// For both reports, the geometric mean of all throughputs in each round. A round is one sample,
 /// because its runs share the state of the machine. None without several rows of equal length.
 fn round_means(pairs: &[(&Group<'_>, &Group<'_>)]) -> Option<[Vec<f64>; 2]> {
-    let means = |groups: Vec<&Group<'_>>| {
+    let means_by_round = |groups: Vec<&Group<'_>>| {
         let rounds = groups.get(1)?.runs.len();
         let mean = |round: usize| {
             let logs = groups
@@ -418,7 +419,7 @@ fn round_means(pairs: &[(&Group<'_>, &Group<'_>)]) -> Option<[Vec<f64>; 2]> {
         (is_complete && rounds >= REPETITIONS).then(|| (0..rounds).map(mean).collect())
     };
     let (before, after) = pairs.iter().copied().unzip();
-    Some([means(before)?, means(after)?])
+    Some([means_by_round(before)?, means_by_round(after)?])
 }
 
 /// The change of the [`round_means`]. It resolves a loss in shared code that is within the noise of
@@ -463,29 +464,29 @@ fn reason(group: &Group<'_>) -> String {
 /// Returns `None` if the metric is zero in both reports, such as syncs in memory, or if service
 /// resumed in neither. `rows` is the number of rows that the comparison judges.
 fn difference(
-    what: &str,
+    subject: &str,
     metric: &Metric,
     a: &Group<'_>,
     b: &Group<'_>,
     rows: usize,
 ) -> Result<Option<Change>, String> {
-    let (before, after) = (a.samples(metric.of), b.samples(metric.of));
+    let (before, after) = (a.samples(metric.select), b.samples(metric.select));
     let medians = [&before, &after].map(|samples| statistics::median(samples));
     let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
-    let (was, is) = match medians {
+    let (old, new) = match medians {
         [None, None] => return Err("measured in neither".to_owned()),
         [None, _] => return Err("not measured in the first".to_owned()),
         [_, None] => return Err("not measured in the second".to_owned()),
         // Failures in a minority of the runs leave the medians at zero, and must still be shown.
         [Some(0.0), Some(0.0)] => (mean(&before), mean(&after)),
-        [Some(was), Some(is)] => (was, is),
+        [Some(old), Some(new)] => (old, new),
     };
-    let whole = is / was;
-    if whole.is_nan() {
+    let overall_ratio = new / old;
+    if overall_ratio.is_nan() {
         return Ok(None);
     }
     let mut ratio = Estimate {
-        value: whole,
+        value: overall_ratio,
         interval: None,
     };
     let repeated = before.len() >= REPETITIONS && after.len() >= REPETITIONS;
@@ -498,18 +499,18 @@ fn difference(
         // The per-second ratio is the better estimate if it agrees with the whole runs. Otherwise
         // the runs show an effect that most seconds do not.
         if let Some((seconds, (low, high))) = seconds.zip(ratio.interval)
-            && (low * (1.0 - FAR)..=high * (1.0 + FAR)).contains(&ratio.value)
+            && (low * (1.0 - OUTLIER_MARGIN)..=high * (1.0 + OUTLIER_MARGIN)).contains(&ratio.value)
         {
             ratio.value = seconds.value;
         }
     }
-    let certain = side(&ratio).filter(|_| repeated && (is - was).abs() > metric.negligible);
+    let certain = side(&ratio).filter(|_| repeated && (new - old).abs() > metric.negligible);
     let side = certain.or_else(|| {
-        let side = Side::of(was, is);
-        let large = metric.is_large(was, is, if repeated { 1 } else { rows })
+        let side = Side::of(old, new);
+        let large = metric.is_large(old, new, if repeated { 1 } else { rows })
             && (!repeated || metric.is_mostly_large(&before, &after, side));
         large.then(|| {
-            ratio.value = whole;
+            ratio.value = overall_ratio;
             side
         })
     });
@@ -520,7 +521,7 @@ fn difference(
         ratio.value - 1.0
     };
     Ok(Some(Change {
-        what: what.to_owned(),
+        what: subject.to_owned(),
         metric: metric.name,
         ratio,
         repetitions: (before.len(), after.len()),
@@ -528,7 +529,7 @@ fn difference(
         call,
         loss,
         subject: Subject::of(a.first()),
-        medians: Some([was, is].map(metric.format)),
+        medians: Some([old, new].map(metric.format)),
     }))
 }
 

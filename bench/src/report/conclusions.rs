@@ -11,7 +11,7 @@ use super::{
     group::{Family, Group, TAIL_SCATTER, cohorts, groups},
     model::{Latency, Report, Run},
     number::{decimals, factor, listed, micros, percent, rate},
-    search::found,
+    search::search_results,
     sites::{Kind, SiteRow},
     summary,
     sweep::{Panel, Sweep},
@@ -37,7 +37,9 @@ pub(super) fn of(report: &Report, groups: &[Group<'_>]) -> Vec<String> {
             continue;
         };
         // A sweep is summarized by its two ends and by the trend between them.
-        let (is_lowest, is_highest) = sweep.as_ref().map_or((true, true), |s| s.ends(first));
+        let (is_lowest, is_highest) = sweep
+            .as_ref()
+            .map_or((true, true), |s| s.is_at_extremes(first));
         let scope = scope(groups, first, &conditions::label(groups, first, None));
         // After a fault the outage is the main result.
         let mut scoped = Vec::new();
@@ -87,8 +89,8 @@ fn has_figures(group: &Group<'_>) -> bool {
 /// The conditions that tell a group from other rows with its title; empty if there are none.
 fn qualifier(groups: &[Group<'_>], group: &Group<'_>) -> String {
     let title = group.first().title();
-    let namesakes = groups.iter().filter(|other| other.first().title() == title);
-    match namesakes.count() {
+    let same_title = groups.iter().filter(|other| other.first().title() == title);
+    match same_title.count() {
         1 => String::new(),
         _ => conditions::label(groups, group, None),
     }
@@ -105,12 +107,12 @@ fn name(groups: &[Group<'_>], group: &Group<'_>) -> String {
     qualified(group.first().title(), &qualifier(groups, group))
 }
 
-/// The groups for which `is_meant` holds, with each title once; none if there is no such group.
-fn names(groups: &[Group<'_>], is_meant: impl Fn(&Group<'_>) -> bool) -> Option<String> {
+/// The groups for which `is_selected` holds, with each title once; none if there is no such group.
+fn names(groups: &[Group<'_>], is_selected: impl Fn(&Group<'_>) -> bool) -> Option<String> {
     let mut titles: Vec<(String, Vec<String>)> = Vec::new();
-    for group in groups.iter().filter(|group| is_meant(group)) {
+    for group in groups.iter().filter(|group| is_selected(group)) {
         let (title, qualifier) = (group.first().title(), qualifier(groups, group));
-        match titles.iter_mut().find(|(known, _)| *known == title) {
+        match titles.iter_mut().find(|(existing, _)| *existing == title) {
             Some((_, qualifiers)) => qualifiers.push(qualifier),
             None => titles.push((title, vec![qualifier])),
         }
@@ -152,17 +154,17 @@ fn ignored_reads(groups: &[Group<'_>]) -> Option<String> {
     ))
 }
 
-/// The group with figures that has the highest value of at least `least`, and how many have so much.
+/// The group with figures that has the highest value of at least `threshold`, and how many have so much.
 fn worst<'a>(
     groups: &'a [Group<'a>],
-    of: fn(&Run) -> f64,
-    least: f64,
+    select: fn(&Run) -> f64,
+    threshold: f64,
 ) -> Option<(&'a Group<'a>, f64, usize)> {
     let values = groups.iter().filter(|group| has_figures(group));
-    let values = values.map(|group| (group, group.median(of)));
-    let many: Vec<_> = values.filter(|(_, value)| *value >= least).collect();
-    let (group, value) = many.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-    Some((group, *value, many.len()))
+    let values = values.map(|group| (group, group.median(select)));
+    let above_threshold: Vec<_> = values.filter(|(_, value)| *value >= threshold).collect();
+    let (group, value) = above_threshold.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
+    Some((group, *value, above_threshold.len()))
 }
 
 fn aborts(groups: &[Group<'_>]) -> Option<String> {
@@ -194,12 +196,13 @@ fn livelocks(groups: &[Group<'_>]) -> Option<String> {
 }
 
 fn searches(report: &Report) -> Vec<String> {
-    let found = found(report);
-    let family = |algorithm: &str| Family::named(algorithm.split([':', ',']).next().unwrap_or(""));
-    let sentence = |wanted: Family| {
+    let found = search_results(report);
+    let family =
+        |algorithm: &str| Family::of_algorithm(algorithm.split([':', ',']).next().unwrap_or(""));
+    let sentence = |target_family: Family| {
         let found: Vec<_> = found
             .iter()
-            .filter(|f| family(f.algorithm) == wanted)
+            .filter(|f| family(f.algorithm) == target_family)
             .collect();
         let rates: Vec<_> = found
             .iter()
@@ -212,7 +215,7 @@ fn searches(report: &Report) -> Vec<String> {
         };
         Some(format!(
             "{}, highest rate per second with p99 within {bound}: {}.{lead}",
-            wanted.title(),
+            target_family.title(),
             rates.join("; ")
         ))
     };
@@ -264,18 +267,20 @@ fn outages(ranked: &[&Group<'_>]) -> Vec<String> {
 
 /// The median latencies of a load with reads, the lowest first.
 fn reads_and_writes(ranked: &[&Group<'_>]) -> Vec<String> {
-    let list = |word: &str, of: fn(&Run) -> Option<Latency>| {
-        let p50 = |run: &Run| of(run).map_or(f64::NAN, |latency| latency.p50 as f64);
+    let list = |label: &str, select: fn(&Run) -> Option<Latency>| {
+        let p50 = |run: &Run| select(run).map_or(f64::NAN, |latency| latency.p50 as f64);
         let medians = ranked
             .iter()
             .map(|group| (group.median(p50), group.first().title()));
-        let mut medians: Vec<_> = medians.filter(|(us, _)| !us.is_nan()).collect();
+        let mut medians: Vec<_> = medians
+            .filter(|(microseconds, _)| !microseconds.is_nan())
+            .collect();
         medians.sort_by(|a, b| a.0.total_cmp(&b.0));
         let texts = medians
             .iter()
-            .map(|(us, title)| format!("{title} {}", micros(*us)));
+            .map(|(microseconds, title)| format!("{title} {}", micros(*microseconds)));
         let texts = texts.collect::<Vec<_>>().join(", ");
-        (!medians.is_empty()).then(|| format!("Median {word} latency: {texts}."))
+        (!medians.is_empty()).then(|| format!("Median {label} latency: {texts}."))
     };
     let Some(reads) = list("read", |run| run.reads_us) else {
         return Vec::new();
@@ -296,21 +301,28 @@ fn locations(ranked: &[&Group<'_>]) -> Vec<String> {
                 .map(|row| (row.of(kind).p50, printable(&row.name)));
             let mut medians: Vec<_> = medians.filter(|(p50, _)| !p50.is_nan()).collect();
             medians.sort_by(|a, b| a.0.total_cmp(&b.0));
-            let at = |(p50, name): &(f64, String)| format!("{} in {name}", micros(*p50));
+            let describe = |(p50, name): &(f64, String)| format!("{} in {name}", micros(*p50));
             let title = group.first().title();
             Some(match &medians[..] {
                 [] => return None,
-                [only] => format!("{title} {}", at(only)),
-                [best, .., worst] => format!("{title} from {} to {}", at(best), at(worst)),
+                [only_site] => format!("{title} {}", describe(only_site)),
+                [best, .., worst] => {
+                    format!("{title} from {} to {}", describe(best), describe(worst))
+                }
             })
         };
         let ranges: Vec<_> = ranked.iter().zip(&rows).filter_map(range).collect();
         let times = rows.iter().flatten().map(|row| row.of(kind));
         let errors = times.map(|times| (times.p50 - times.predicted).abs());
-        let model = errors.filter(|us| !us.is_nan()).reduce(f64::max).map(|us| {
-            let error = micros(us);
-            format!(" The round-trip times between the regions predict these to within {error}.")
-        });
+        let model = errors
+            .filter(|microseconds| !microseconds.is_nan())
+            .reduce(f64::max)
+            .map(|microseconds| {
+                let error = micros(microseconds);
+                format!(
+                    " The round-trip times between the regions predict these to within {error}."
+                )
+            });
         (!ranges.is_empty()).then(|| {
             let (kind, model) = (kind.word(), model.unwrap_or_default());
             format!(
@@ -328,8 +340,8 @@ fn trend(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
     let (mut changes, mut steady) = (Vec::new(), Vec::new());
     let (low, high) = (*panel.values.first()?, *panel.values.last()?);
     for series in &panel.series {
-        let at = |value| series.at(value).filter(|group| group.rank.is_some());
-        let Some((from, to)) = at(low).zip(at(high)).filter(|_| low < high) else {
+        let group_at = |value| series.at(value).filter(|group| group.rank.is_some());
+        let Some((from, to)) = group_at(low).zip(group_at(high)).filter(|_| low < high) else {
             continue;
         };
         let has_collapsed = from.livelocks() == 0 && to.livelocks() > 0;

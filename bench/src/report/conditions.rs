@@ -4,7 +4,7 @@
 use super::{
     group::Group,
     model::{Run, Setting},
-    number::{counted, grouped},
+    number::{count_with_noun, grouped},
     table::disk,
 };
 
@@ -31,25 +31,32 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
         false => printable(&run.regions.join(" + ")),
     };
     let faults = run.faults.iter().map(|fault| {
-        let at = fault.planned_s.map(|at| format!(" at {at} s"));
-        format!("{} {}{}", fault.kind, fault.target, at.unwrap_or_default())
+        let planned_time = fault
+            .planned_s
+            .map(|planned_time| format!(" at {planned_time} s"));
+        format!(
+            "{} {}{}",
+            fault.kind,
+            fault.target,
+            planned_time.unwrap_or_default()
+        )
     });
     let rate = match (run.share, run.rate) {
         (Some(share), _) => format!("{share} % of the searched rate"),
         (None, Some(rate)) => format!("open loop at {} /s", grouped(rate)),
         (None, None) => "closed loop".to_owned(),
     };
-    let swept = |setting| (Some(setting), phrase(setting, run.setting(setting)));
+    let swept_condition = |setting| (Some(setting), phrase(setting, run.setting(setting)));
     vec![
-        swept(Setting::Nodes),
+        swept_condition(Setting::Nodes),
         (None, disk(run).to_owned()),
         (Some(Setting::Proposers), sites),
         (Some(clients), phrase(Setting::Clients, run.clients.into())),
         (None, rate),
-        swept(Setting::Payload),
-        swept(Setting::Keys),
-        swept(Setting::Zipf),
-        swept(Setting::ReadRatio),
+        swept_condition(Setting::Payload),
+        swept_condition(Setting::Keys),
+        swept_condition(Setting::Zipf),
+        swept_condition(Setting::ReadRatio),
         (None, run.load.phrases().join(", ")),
         (None, link(run)),
         (None, regions),
@@ -60,10 +67,10 @@ pub(super) fn of(group: &Group<'_>) -> Vec<Condition> {
 /// A setting with its value: `3 nodes`, `50 % reads`.
 pub(super) fn phrase(setting: Setting, value: f64) -> String {
     match setting {
-        Setting::Clients => counted(value, "client"),
-        Setting::Nodes => counted(value, "node"),
-        Setting::Proposers => counted(value, "proposer"),
-        Setting::Keys => counted(value, "key"),
+        Setting::Clients => count_with_noun(value, "client"),
+        Setting::Nodes => count_with_noun(value, "node"),
+        Setting::Proposers => count_with_noun(value, "proposer"),
+        Setting::Keys => count_with_noun(value, "key"),
         Setting::Zipf => format!("zipf {value}"),
         Setting::Payload => format!("{} B", grouped(value)),
         Setting::ReadRatio => format!("{} % reads", (value * 1e5).round() / 1e3),
@@ -75,9 +82,11 @@ pub(super) fn phrase(setting: Setting, value: f64) -> String {
 pub(super) fn label(groups: &[Group<'_>], group: &Group<'_>, axis: Option<Setting>) -> String {
     let others = || groups.iter().filter(|other| !other.first().is_baseline());
     let conditions = group.conditions.iter().enumerate();
-    let differing = conditions.filter(|(at, (setting, phrase))| {
+    let differing = conditions.filter(|(index, (setting, phrase))| {
         let is_axis = setting.is_some() && *setting == axis;
-        !is_axis && !phrase.is_empty() && others().any(|other| other.conditions[*at].1 != *phrase)
+        !is_axis
+            && !phrase.is_empty()
+            && others().any(|other| other.conditions[*index].1 != *phrase)
     });
     let phrases: Vec<_> = differing.map(|(_, (_, phrase))| phrase.as_str()).collect();
     phrases.join(", ")
@@ -102,7 +111,9 @@ pub(super) fn sites(run: &Run) -> String {
     let names: Vec<_> = run.sites.iter().map(|site| site.name.as_str()).collect();
     match names.len() {
         0 => String::new(),
-        count if run.swept.contains(&Setting::Proposers) => counted(count as f64, "proposer"),
+        count if run.swept.contains(&Setting::Proposers) => {
+            count_with_noun(count as f64, "proposer")
+        }
         count if count == run.nodes as usize => "at all nodes".to_owned(),
         _ => format!("at {}", printable(&names.join(" + "))),
     }

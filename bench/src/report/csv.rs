@@ -192,7 +192,7 @@ fn cell(value: Option<&Value>) -> String {
 /// spreadsheet would evaluate it as a formula. Spreadsheets in many locales split at semicolons, so a
 /// formula may also start after one.
 fn quoted(text: String) -> String {
-    let guarded = text.split_inclusive([';', '\t']).map(|part| {
+    let escaped = text.split_inclusive([';', '\t']).map(|part| {
         let (space, rest) = part.split_at(part.len() - part.trim_start().len());
         let guard = if rest.starts_with(['=', '+', '-', '@']) {
             "'"
@@ -201,7 +201,7 @@ fn quoted(text: String) -> String {
         };
         format!("{space}{guard}{rest}")
     });
-    let text: String = guarded.collect();
+    let text: String = escaped.collect();
     match text.contains([',', '"', '\n', '\r']) {
         true => format!("\"{}\"", text.replace('"', "\"\"")),
         false => text,

@@ -6,11 +6,11 @@ use super::{
     group::Group,
     html::own_setting,
     model::{Loop, Run},
-    table::{place_of, work},
+    table::{placement_of, work},
 };
 
 /// The suffixes of the charts' file names.
-pub(super) const ENDS: [&str; 4] = [
+pub(super) const FILE_SUFFIXES: [&str; 4] = [
     "-load.svg",
     "-percentiles.svg",
     "-timeline.svg",
@@ -37,27 +37,27 @@ pub(super) struct Drawings {
 }
 
 impl Drawings {
-    /// The texts of their files, in the order of the first three [`ENDS`]; none for a drawing that shows nothing.
+    /// The texts of their files, in the order of the first three [`FILE_SUFFIXES`]; none for a drawing that shows nothing.
     pub(super) fn files(&self) -> [Option<String>; 3] {
         let all = [
             (&self.load, &self.curves),
             (&self.latency, &self.runs),
             (&self.throughput, &self.runs),
         ];
-        all.map(|(drawing, key)| Some(chart::alone(&[vec![drawing.clone()?]], key, None)))
+        all.map(|(drawing, key)| Some(chart::standalone_svg(&[vec![drawing.clone()?]], key, None)))
     }
 
     #[inline]
     pub(super) fn of(groups: &[Group<'_>]) -> Self {
-        let drawn = drawn(groups);
+        let plotted_runs = runs_to_plot(groups);
         let has_baselines = groups.iter().any(|group| group.first().is_baseline());
-        let curves = curves(&drawn);
+        let curves = curves(&plotted_runs);
         // For a search, the first chart shows all fractions of the rate, and the others only the
         // full rate.
-        let shown: Vec<(Style, &Run)> = drawn
+        let full_rate_runs: Vec<(Style, &Run)> = plotted_runs
             .iter()
-            .filter(|one| is_at_full_rate(one.run))
-            .map(|one| (one.style, one.run))
+            .filter(|plotted| is_at_full_rate(plotted.run))
+            .map(|plotted| (plotted.style, plotted.run))
             .collect();
         let points: Vec<(Style, Vec<Point>)> = curves
             .iter()
@@ -69,24 +69,25 @@ impl Drawings {
                 .iter()
                 .map(|curve| (curve.style, curve.name(groups)))
                 .collect(),
-            latency: chart::latency(&shown),
-            throughput: chart::throughput(&shown),
-            runs: shown
+            latency: chart::latency(&full_rate_runs),
+            throughput: chart::throughput(&full_rate_runs),
+            runs: full_rate_runs
                 .iter()
                 .map(|(style, run)| (*style, name(groups, run, run.verdict.valid)))
                 .collect(),
-            leaves_baselines_out: has_baselines && !drawn.iter().any(|one| one.run.is_baseline()),
+            leaves_baselines_out: has_baselines
+                && !plotted_runs.iter().any(|plotted| plotted.run.is_baseline()),
         }
     }
 }
 
 fn name(groups: &[Group<'_>], run: &Run, is_valid: bool) -> String {
-    let mark = if is_valid { "" } else { " (invalid)" };
-    format!("{}, {}{mark}", run.title(), own_setting(groups, run))
+    let suffix = if is_valid { "" } else { " (invalid)" };
+    format!("{}, {}{suffix}", run.title(), own_setting(groups, run))
 }
 
 /// A group in the drawings.
-struct Drawn<'a> {
+struct PlottedRun<'a> {
     style: Style,
     group: &'a Group<'a>,
     /// The first repetition with figures.
@@ -96,9 +97,9 @@ struct Drawn<'a> {
 /// The groups to draw: the algorithms, or the baselines if there are none. Next to algorithms,
 /// baselines would dominate the scale, and they run without emulated links or faults, and for a
 /// shorter time.
-fn drawn<'a>(groups: &'a [Group<'a>]) -> Vec<Drawn<'a>> {
+fn runs_to_plot<'a>(groups: &'a [Group<'a>]) -> Vec<PlottedRun<'a>> {
     let mut used: Vec<Style> = Vec::new();
-    let mut drawn = Vec::new();
+    let mut plotted_runs = Vec::new();
     for group in groups {
         let style = Style::next(&group.first().algorithm, used.iter().copied());
         if is_at_full_rate(group.first()) {
@@ -107,18 +108,21 @@ fn drawn<'a>(groups: &'a [Group<'a>]) -> Vec<Drawn<'a>> {
         if let Some(run) = group.runs.iter().find(|run| run.has_figures())
             && group.is_safe()
         {
-            drawn.push(Drawn { style, group, run });
+            plotted_runs.push(PlottedRun { style, group, run });
         }
     }
-    if drawn.iter().any(|one| !one.run.is_baseline()) {
-        drawn.retain(|one| !one.run.is_baseline());
+    if plotted_runs
+        .iter()
+        .any(|plotted| !plotted.run.is_baseline())
+    {
+        plotted_runs.retain(|plotted| !plotted.run.is_baseline());
     }
-    drawn
+    plotted_runs
 }
 
 /// The name of a series: an algorithm and its placement.
 fn series(run: &Run) -> String {
-    format!("{} {}", run.title(), place_of(run))
+    format!("{} {}", run.title(), placement_of(run))
 }
 
 /// Whether a run is outside any search, or is a search's result at the full rate.
@@ -152,22 +156,22 @@ impl Curve<'_> {
             Loop::Closed => "closed",
             Loop::Open => "open",
         };
-        let mark = if self.are_valid {
+        let suffix = if self.are_valid {
             ""
         } else {
             " (some invalid)"
         };
-        let (title, place, work) = (run.title(), place_of(run), work(run));
+        let (title, placement, work) = (run.title(), placement_of(run), work(run));
         let sites = Some(sites(run)).filter(|sites| !sites.is_empty());
         let sites = sites.map_or_else(String::new, |sites| format!(", {sites}"));
-        format!("{title}, {place}, {mode} loop{sites}, {work}{mark}")
+        format!("{title}, {placement}, {mode} loop{sites}, {work}{suffix}")
     }
 }
 
-fn curves<'a>(drawn: &[Drawn<'a>]) -> Vec<Curve<'a>> {
+fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
     let mut curves: Vec<Curve<'a>> = Vec::new();
-    for one in drawn {
-        let (group, run) = (one.group, one.run);
+    for plotted in plotted_runs {
+        let (group, run) = (plotted.group, plotted.run);
         let point = (
             group.median(|run| run.throughput_ops),
             group.response(|latency| latency.p50),
@@ -187,7 +191,7 @@ fn curves<'a>(drawn: &[Drawn<'a>]) -> Vec<Curve<'a>> {
                 curve.points.push(point);
             }
             None => {
-                let hue = one.style.hue;
+                let hue = plotted.style.hue;
                 let same_hue = curves.iter().filter(|curve| curve.style.hue == hue);
                 let line = same_hue.count();
                 curves.push(Curve {
@@ -223,9 +227,9 @@ mod tests {
         let sample = include_str!("../../testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).unwrap();
         let first = report.runs[0].clone();
-        let changed = |one| {
+        let changed = |variant| {
             let mut run = first.clone();
-            change(&mut run, one);
+            change(&mut run, variant);
             run
         };
         report.runs = all.into_iter().map(changed).collect();
@@ -234,12 +238,12 @@ mod tests {
 
     fn are_distinct(key: &Key) -> bool {
         let styles: Vec<_> = key.iter().map(|(style, _)| style.css()).collect();
-        (0..styles.len()).all(|at| !styles[..at].contains(&styles[at]))
+        (0..styles.len()).all(|index| !styles[..index].contains(&styles[index]))
     }
 
     #[test]
     fn no_two_series_look_the_same() {
-        // As many loads as `peers` measures.
+        // `peers` measures this many loads.
         let loads = report(1..=7, |run, clients| run.clients = clients);
         let key = Drawings::of(&groups(&loads)).runs;
         assert!(key.len() == 7 && are_distinct(&key), "{key:?}");
@@ -247,10 +251,10 @@ mod tests {
         // Two reports that were joined.
         let names = "paxos multipaxos raft twophase threephase echo unreplicated unreplicated-sync";
         let all = [3, 5].map(|nodes| names.split(' ').map(move |name| (name, nodes)));
-        let places = report(all.into_iter().flatten(), |run, (name, nodes)| {
+        let placements = report(all.into_iter().flatten(), |run, (name, nodes)| {
             (run.algorithm, run.nodes) = (name.into(), nodes);
         });
-        let drawings = Drawings::of(&groups(&places));
+        let drawings = Drawings::of(&groups(&placements));
         for key in [drawings.runs, drawings.curves] {
             assert!(key.len() == 10 && are_distinct(&key), "{key:?}");
         }
@@ -261,7 +265,7 @@ mod tests {
         let loads = [(64, 30_000.0), (1, 1_000.0), (512, 20_000.0)];
         let report = report(loads, |run, load| (run.clients, run.throughput_ops) = load);
         let groups = groups(&report);
-        let points = curves(&drawn(&groups))[0].in_order();
+        let points = curves(&runs_to_plot(&groups))[0].in_order();
         let rates: Vec<_> = points.iter().map(|point| point.0).collect();
         assert_eq!(rates, [1_000.0, 30_000.0, 20_000.0]);
     }
@@ -282,8 +286,8 @@ mod tests {
             (run.clients, run.seconds) = (clients, 0.3);
             run.timeline[0].operations = operations;
         });
-        let drawn = Drawings::of(&groups(&report)).throughput.unwrap();
-        let dots = drawn.split("cy=\"").skip(1);
+        let svg = Drawings::of(&groups(&report)).throughput.unwrap();
+        let dots = svg.split("cy=\"").skip(1);
         let heights: Vec<_> = dots.filter_map(|dot| dot.split('"').next()).collect();
         assert!(
             heights.len() == 2 && heights[0] != heights[1],

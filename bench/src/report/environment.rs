@@ -40,7 +40,7 @@ impl Environment {
                 .then(|| format!("host {} ({old}) and ({new})", old.name))
         });
         different
-            .map(|((what, old), (_, new))| format!("{what} {old} and {new}"))
+            .map(|((property, old), (_, new))| format!("{property} {old} and {new}"))
             .chain(replaced)
             .collect()
     }
@@ -50,7 +50,7 @@ impl Environment {
     pub fn unknown_to_both(&self, other: &Self) -> Vec<&'static str> {
         let pairs = self.parts().into_iter().zip(other.parts());
         let unknown = pairs.filter(|((_, old), (_, new))| old == UNKNOWN && new == UNKNOWN);
-        unknown.map(|((what, _), _)| what).collect()
+        unknown.map(|((property, _), _)| property).collect()
     }
 
     fn parts(&self) -> [(&'static str, String); 7] {
@@ -77,12 +77,13 @@ impl fmt::Display for Machine {
             (
                 "cores",
                 self.cores
-                    .map(|cores| super::number::counted(cores as f64, "core")),
+                    .map(|cores| super::number::count_with_noun(cores as f64, "core")),
             ),
             ("memory", self.memory_bytes.map(gibibytes)),
             ("kernel", self.kernel.clone()),
         ];
-        let parts = parts.map(|(what, text)| text.unwrap_or_else(|| format!("{what} {UNKNOWN}")));
+        let parts =
+            parts.map(|(property, text)| text.unwrap_or_else(|| format!("{property} {UNKNOWN}")));
         f.write_str(&super::conditions::printable(&parts.join(", ")))
     }
 }
@@ -95,8 +96,8 @@ pub fn cores() -> u32 {
 
 /// The commit of the tree at `root`. A source archive may have been unpacked inside another repository.
 fn git(root: &Path) -> String {
-    let tracked = ["ls-files", "--error-unmatch", "."];
-    if output("git", &tracked, root) == UNKNOWN {
+    let git_args = ["ls-files", "--error-unmatch", "."];
+    if output("git", &git_args, root) == UNKNOWN {
         return UNKNOWN.to_owned();
     }
     let commit = output("git", &["rev-parse", "--short=12", "HEAD"], root);
@@ -164,10 +165,10 @@ mod tests {
 
     #[test]
     fn directory_without_a_repository_is_still_described() {
-        let here = Environment::here(Path::new("/"), u32::MAX);
-        assert_eq!(here.git, UNKNOWN);
-        assert!(here.cores >= 1 && here.oversubscribed);
-        let written = serde_json::to_value(&here).expect("it has no maps");
+        let local = Environment::here(Path::new("/"), u32::MAX);
+        assert_eq!(local.git, UNKNOWN);
+        assert!(local.cores >= 1 && local.oversubscribed);
+        let written = serde_json::to_value(&local).expect("it has no maps");
         assert_eq!(written["profile"], env!("BUILD_PROFILE"));
         assert!(
             !written["rustc"]
@@ -177,9 +178,9 @@ mod tests {
         );
         assert_eq!(
             serde_json::from_value::<Environment>(written).ok(),
-            Some(here.clone())
+            Some(local.clone())
         );
-        assert!(!here.kernel.is_empty() && !here.cpu.is_empty());
+        assert!(!local.kernel.is_empty() && !local.cpu.is_empty());
     }
 
     /// For example, a source archive unpacked inside another repository has none.
@@ -191,14 +192,14 @@ mod tests {
         fs::write(directory.join("Cargo.toml"), "").expect("a file");
         let run = |line: &str| output("git", &line.split(' ').collect::<Vec<_>>(), &directory);
         let commit = "-c user.name=a -c user.email=a@b.c -c commit.gpgsign=false commit -q --allow-empty -m a";
-        let is_there = run("init -q") != UNKNOWN;
+        let has_git = run("init -q") != UNKNOWN;
         run(commit);
         let untracked = git(&directory);
         run("add Cargo.toml");
         run(commit);
-        let tracked = git(&directory);
+        let tracked_state = git(&directory);
         assert_eq!(untracked, UNKNOWN);
-        assert_eq!(tracked != UNKNOWN, is_there, "{tracked}");
+        assert_eq!(tracked_state != UNKNOWN, has_git, "{tracked_state}");
     }
 
     #[test]

@@ -22,7 +22,7 @@ const INTERVAL_RUNS: usize = 6;
 /// within this many seconds of each other.
 const LATE_S: f64 = 0.5;
 /// The tolerance for comparing scheduled times.
-const MOMENT_S: f64 = 1e-6;
+const TIME_TOLERANCE_S: f64 = 1e-6;
 
 /// Fewer retries per operation than this are not contention.
 const FEW_RETRIES: f64 = 0.05;
@@ -37,7 +37,7 @@ pub(super) enum Family {
 impl Family {
     pub(super) const ALL: [Self; 2] = [Self::Replication, Self::AtomicCommit];
 
-    pub(super) fn named(algorithm: &str) -> Self {
+    pub(super) fn of_algorithm(algorithm: &str) -> Self {
         match algorithm {
             "twophase" | "threephase" => Self::AtomicCommit,
             _ => Self::Replication,
@@ -48,7 +48,7 @@ impl Family {
     fn of(run: &Run) -> Self {
         match &run.check {
             Some(check) if check.kind == "atomic" => Self::AtomicCommit,
-            _ => Self::named(&run.algorithm),
+            _ => Self::of_algorithm(&run.algorithm),
         }
     }
 
@@ -61,12 +61,12 @@ impl Family {
 
     /// Whether a report has algorithms of both families.
     pub(super) fn are_mixed(groups: &[Group<'_>]) -> bool {
-        let has = |family| {
+        let has_family = |family| {
             groups
                 .iter()
                 .any(|g| g.family == family && !g.first().is_baseline())
         };
-        Self::ALL.into_iter().all(has)
+        Self::ALL.into_iter().all(has_family)
     }
 }
 
@@ -110,19 +110,19 @@ impl Group<'_> {
     }
 
     /// The values of a metric, from the runs that measured it.
-    pub(super) fn samples(&self, of: impl Fn(&Run) -> f64) -> Vec<f64> {
-        let samples = self.runs.iter().map(|run| of(run));
+    pub(super) fn samples(&self, select: impl Fn(&Run) -> f64) -> Vec<f64> {
+        let samples = self.runs.iter().map(|run| select(run));
         samples.filter(|sample| !sample.is_nan()).collect()
     }
 
     /// `NaN` when no run measured it.
-    pub(super) fn median(&self, of: impl Fn(&Run) -> f64) -> f64 {
-        statistics::median(&self.samples(of)).unwrap_or(f64::NAN)
+    pub(super) fn median(&self, select: impl Fn(&Run) -> f64) -> f64 {
+        statistics::median(&self.samples(select)).unwrap_or(f64::NAN)
     }
 
     /// The median of an optional figure; `NaN` when no run measured it.
-    pub(super) fn detail(&self, of: impl Fn(&Run) -> Option<f64>) -> f64 {
-        let samples: Vec<_> = self.runs.iter().copied().filter_map(of).collect();
+    pub(super) fn detail(&self, select: impl Fn(&Run) -> Option<f64>) -> f64 {
+        let samples: Vec<_> = self.runs.iter().copied().filter_map(select).collect();
         statistics::median(&samples).unwrap_or(f64::NAN)
     }
 
@@ -163,31 +163,31 @@ impl Group<'_> {
         &self,
         share: f64,
         latency: fn(&Run) -> Option<Latency>,
-        of: fn(&Latency) -> u64,
+        select: fn(&Latency) -> u64,
     ) -> String {
-        let us = self.median(|run| {
+        let microseconds = self.median(|run| {
             let samples = (run.attempts() - run.aborted) as f64;
             let has_enough = share <= 0.5 || (samples * (1.0 - share) * 1e3).round() >= 1e3;
             let latency = latency(run).filter(|_| has_enough).unwrap_or_default();
-            figure(&latency, |latency| of(latency) as f64)
+            figure(&latency, |latency| select(latency) as f64)
         });
-        if us.is_nan() {
-            return micros(us);
+        if microseconds.is_nan() {
+            return micros(microseconds);
         }
         let bound = if self.is_timeout(share) { "≥ " } else { "" };
-        let mark = if self.has_many_aborts() { "*" } else { "" };
-        format!("{bound}{}{mark}", micros(us))
+        let suffix = if self.has_many_aborts() { "*" } else { "" };
+        format!("{bound}{}{suffix}", micros(microseconds))
     }
 
     /// The number of operations with one outcome.
-    pub(super) fn count(&self, of: fn(&Run) -> u64) -> Count {
+    pub(super) fn count(&self, select: fn(&Run) -> u64) -> Count {
         let counts = self.samples(|run| match run.has_figures() {
-            true => of(run) as f64,
+            true => select(run) as f64,
             false => f64::NAN,
         });
         Count {
             median: statistics::median(&counts).unwrap_or(f64::NAN),
-            most: counts.into_iter().fold(0.0, f64::max),
+            max: counts.into_iter().fold(0.0, f64::max),
         }
     }
 
@@ -206,18 +206,18 @@ impl Group<'_> {
     }
 
     /// A percentile of response time.
-    pub(super) fn response(&self, of: fn(&Latency) -> u64) -> f64 {
-        self.median(|run| figure(&run.latency_us, |latency| of(latency) as f64))
+    pub(super) fn response(&self, select: fn(&Latency) -> u64) -> f64 {
+        self.median(|run| figure(&run.latency_us, |latency| select(latency) as f64))
     }
 
     /// A percentile of service time.
-    pub(super) fn service(&self, of: fn(&Latency) -> u64) -> f64 {
-        self.median(|run| figure(&run.service_us, |latency| of(latency) as f64))
+    pub(super) fn service(&self, select: fn(&Latency) -> u64) -> f64 {
+        self.median(|run| figure(&run.service_us, |latency| select(latency) as f64))
     }
 
     /// One of the costs per operation.
-    pub(super) fn cost(&self, of: fn(&PerOperation) -> f64) -> f64 {
-        self.median(|run| figure(&run.per_operation, of))
+    pub(super) fn cost(&self, select: fn(&PerOperation) -> f64) -> f64 {
+        self.median(|run| figure(&run.per_operation, select))
     }
 
     /// The CPU usage of all idle nodes together, as a percentage of one core. `None` if it was not
@@ -248,19 +248,19 @@ impl Group<'_> {
 pub(super) struct Count {
     /// `NaN` when no run has figures.
     median: f64,
-    most: f64,
+    max: f64,
 }
 
 impl Count {
     pub(super) fn is_zero(self) -> bool {
-        self.most == 0.0
+        self.max == 0.0
     }
 }
 
 impl fmt::Display for Count {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.median == 0.0 && self.most > 0.0 {
-            return write!(f, "up to {}", grouped(self.most));
+        if self.median == 0.0 && self.max > 0.0 {
+            return write!(f, "up to {}", grouped(self.max));
         }
         // The median of an even number of runs can be half an operation.
         f.write_str(&grouped(self.median.ceil()))
@@ -295,7 +295,7 @@ pub(super) fn groups(report: &Report) -> Vec<Group<'_>> {
         .iter()
         .filter(is_replication)
         .map(|run| run.read_ratio);
-    let others_read = ratios.reduce(f64::min).is_some_and(|least| least > 0.0);
+    let others_read = ratios.reduce(f64::min).is_some_and(|min| min > 0.0);
     for group in &mut groups {
         group.conditions = conditions::of(group);
         let only_writes = group.family == Family::AtomicCommit && group.first().read_ratio == 0.0;
@@ -373,7 +373,7 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
 /// longer with some algorithms.
 fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
     let is_same_moment = match a.planned_s.zip(b.planned_s) {
-        Some((a, b)) => (a - b).abs() < MOMENT_S,
+        Some((a, b)) => (a - b).abs() < TIME_TOLERANCE_S,
         None => (a.at_s - b.at_s).abs() < LATE_S,
     };
     a.kind == b.kind && a.target == b.target && is_same_moment
@@ -384,10 +384,10 @@ pub(super) fn brackets(groups: &[Group<'_>]) -> Option<&'static str> {
     let runs = groups
         .iter()
         .map(|group| group.samples(|run| run.throughput_ops).len());
-    let (few, many): (Vec<_>, Vec<_>) = runs
+    let (small_samples, large_samples): (Vec<_>, Vec<_>) = runs
         .filter(|runs| *runs > 1)
         .partition(|runs| *runs < INTERVAL_RUNS);
-    match (few.is_empty(), many.is_empty()) {
+    match (small_samples.is_empty(), large_samples.is_empty()) {
         (true, true) => None,
         (false, true) => Some("the range of the runs"),
         (true, false) => Some("the 95 % interval of the median"),

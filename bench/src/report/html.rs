@@ -17,10 +17,10 @@ use super::{
     group::{Group, groups},
     model::{Environment, Report, Setting},
     number::grouped,
-    search::found,
+    search::search_results,
     study::{Answer, Experiment, LEGEND},
     sweep::{self, Sweep},
-    table::{called, concerned},
+    table::{distinct_title, runs_with_reason},
 };
 use consensus_core::sorted::SortedSet;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -43,7 +43,7 @@ impl Report {
         let mut parts = vec![
             part("Conclusions", conclusions(self, &groups)),
             part("Comparison", comparison(&groups, &mut Terms::default())),
-            tables::searches(&found(self)),
+            tables::searches(&search_results(self)),
             swept(Sweep::of(&groups).as_ref()),
             part("Latency by location", comparison::sites(&groups)),
             part("Verdicts", verdicts(&groups)),
@@ -114,26 +114,26 @@ fn study_section(section: &Experiment, answer: Option<&Answer<'_>>, terms: &mut 
     let groups = groups(report);
     let sweep = Sweep::of(&groups);
     let sites = comparison::sites(&groups);
-    let mut shown = match sweep.as_ref().map(|sweep| sweep.axis) {
+    let mut chart_kinds = match sweep.as_ref().map(|sweep| sweep.axis) {
         Some(Setting::Clients) => vec![Chart::Load],
         None if sites.is_none() => vec![Chart::Percentiles],
         _ => Vec::new(),
     };
     if report.runs.iter().any(|run| !run.faults.is_empty()) {
-        shown.insert(0, Chart::Timeline);
+        chart_kinds.insert(0, Chart::Timeline);
     }
     let main = [
-        tables::searches(&found(report)),
+        tables::searches(&search_results(report)),
         swept(sweep.as_ref()),
         part(
             "Charts",
-            (!shown.is_empty()).then(|| charts(&Drawings::of(&groups), &shown)),
+            (!chart_kinds.is_empty()).then(|| charts(&Drawings::of(&groups), &chart_kinds)),
         ),
         part("Latency by location", sites),
         part("Comparison", comparison(&groups, terms)),
     ];
-    let mut more = tables::all(&groups);
-    more.push(part("Verdicts", verdicts(&groups)));
+    let mut detail_tables = tables::all(&groups);
+    detail_tables.push(part("Verdicts", verdicts(&groups)));
     let list = |parts: &[Part]| {
         html! {
             @for (title, content) in parts { @if let Some(content) = content { h3 { (title) } (content) } }
@@ -148,7 +148,7 @@ fn study_section(section: &Experiment, answer: Option<&Answer<'_>>, terms: &mut 
                 summary { "All results, costs, warnings and commands" }
                 (conclusions(report, &groups))
                 (list(&main))
-                (list(&more))
+                (list(&detail_tables))
                 pre { code { (report.command) } }
             }
         }
@@ -185,22 +185,22 @@ fn comparison(groups: &[Group<'_>], terms: &mut Terms) -> Markup {
 fn verdicts(groups: &[Group<'_>]) -> Markup {
     let runs = || groups.iter().flat_map(|group| &group.runs);
     // A reason that applies to many runs is shown once.
-    let mut said: SortedSet<(bool, &str)> = SortedSet::new();
+    let mut seen_reasons: SortedSet<(bool, &str)> = SortedSet::new();
     for run in runs() {
         for reason in &run.verdict.reasons {
-            said.insert((run.verdict.valid, reason.as_str()));
+            seen_reasons.insert((run.verdict.valid, reason.as_str()));
         }
     }
     html! {
         ul {
-            @for (valid, reason) in &said {
+            @for (valid, reason) in &seen_reasons {
                 li class=(if *valid { "warn" } else { "bad" }) {
-                    (concerned(groups, *valid, reason).join(", ")) ": " (reason)
+                    (runs_with_reason(groups, *valid, reason).join(", ")) ": " (reason)
                 }
             }
             @for run in runs() { @if let Some(check) = &run.check {
                 li class=[(!check.ok).then_some("bad")] {
-                    (called(groups, run)) ", repetition " (run.repetition) ": " (check.kind) " check of "
+                    (distinct_title(groups, run)) ", repetition " (run.repetition) ": " (check.kind) " check of "
                     (grouped(check.operations as f64)) " operations: "
                     @if check.ok { "holds" } @else if check.is_broken() { "broken: " } (check.detail)
                 }
@@ -245,7 +245,7 @@ enum Chart {
     Timeline,
 }
 
-fn charts(drawings: &Drawings, shown: &[Chart]) -> Markup {
+fn charts(drawings: &Drawings, chart_kinds: &[Chart]) -> Markup {
     let section = |chart: &Chart| {
         let (title, svg, entries, note) = match chart {
             Chart::Load => (
@@ -276,7 +276,7 @@ fn charts(drawings: &Drawings, shown: &[Chart]) -> Markup {
         } }
     };
     html! {
-        div.charts { @for chart in shown { (section(chart)) } }
+        div.charts { @for chart in chart_kinds { (section(chart)) } }
         @if drawings.leaves_baselines_out { p.faint { "The baselines are only in the tables." } }
     }
 }

@@ -66,9 +66,9 @@ impl Report {
         let oversubscribed = environment.oversubscribed || self.environment.oversubscribed;
         environment.oversubscribed = self.environment.oversubscribed;
         let mut differences = self.environment.differences(&environment);
-        for ((what, ours), (_, theirs)) in ours.into_iter().zip(theirs) {
+        for ((property, ours), (_, theirs)) in ours.into_iter().zip(theirs) {
             if ours != theirs {
-                differences.push(format!("{what} {ours} and {theirs}"));
+                differences.push(format!("{property} {ours} and {theirs}"));
             }
         }
         // The other settings of the load are recorded in each run, and only separate the rows.
@@ -81,7 +81,7 @@ impl Report {
         if !(mixed || differences.is_empty()) {
             return Err(JoinError::Conditions(differences));
         }
-        let is_known = |run: &Run| self.runs.iter().any(|known| is_copy(known, run));
+        let is_known = |run: &Run| self.runs.iter().any(|existing| is_copy(existing, run));
         if differences.is_empty() && other.runs.iter().any(is_known) {
             return Err(JoinError::Copy);
         }
@@ -96,7 +96,7 @@ impl Report {
                 .environment
                 .hosts
                 .iter()
-                .any(|known| known.name == host.name)
+                .any(|existing| existing.name == host.name)
             {
                 self.environment.hosts.push(host);
             }
@@ -117,7 +117,7 @@ impl Report {
                     "report {number}: unknown, and perhaps different from the first: {unknown}"
                 ));
             }
-            let same = self.runs.iter().filter(|known| is_same(known, &run));
+            let same = self.runs.iter().filter(|existing| is_same(existing, &run));
             run.repetition = u32::try_from(same.count()).unwrap_or(u32::MAX);
             self.runs.push(run);
         }
@@ -129,14 +129,20 @@ impl Report {
 fn settings(report: &Report) -> Vec<(&'static str, String)> {
     // Baselines are measured for a shorter time.
     let run = report.runs.iter().find(|run| !run.is_baseline());
-    let of = |part: fn(&Run) -> String| run.map_or_else(|| UNKNOWN.to_owned(), part);
+    let describe = |part: fn(&Run) -> String| run.map_or_else(|| UNKNOWN.to_owned(), part);
     let mut settings = vec![
-        ("seconds of warm-up", of(|run| run.warmup_s.to_string())),
-        ("seconds measured", of(|run| run.seconds.to_string())),
-        ("checked history", of(|run| run.check.is_some().to_string())),
-        ("system", of(system)),
+        (
+            "seconds of warm-up",
+            describe(|run| run.warmup_s.to_string()),
+        ),
+        ("seconds measured", describe(|run| run.seconds.to_string())),
+        (
+            "checked history",
+            describe(|run| run.check.is_some().to_string()),
+        ),
+        ("system", describe(system)),
         // The environment is that of the clients' machine.
-        ("place", of(|run| run.placement.clone())),
+        ("place", describe(|run| run.placement.clone())),
     ];
     settings.extend(FLAGS.map(|flag| (flag, value(&report.command, flag))));
     settings
@@ -150,10 +156,10 @@ fn system(run: &Run) -> String {
 /// The values of a flag in a command. For joined reports, the first command is used.
 fn value(command: &str, flag: &str) -> String {
     let first = command.lines().next().unwrap_or_default();
-    let given = flags_of(first)
+    let occurrences = flags_of(first)
         .into_iter()
         .filter(|(name, _)| *name == flag);
-    let values = given.map(|(_, value)| match value.is_empty() {
+    let values = occurrences.map(|(_, value)| match value.is_empty() {
         true => "given".to_owned(),
         false => value,
     });
@@ -202,9 +208,9 @@ mod tests {
         let mut joined = report(64);
         joined.join(report(1024), 2, false).unwrap();
         assert_eq!(ranks(&joined), [2, 2, 0]);
-        let mut again = report(64);
-        again.runs.iter_mut().for_each(|run| run.seed += 1);
-        joined.join(again, 3, false).unwrap();
+        let mut repeated = report(64);
+        repeated.runs.iter_mut().for_each(|run| run.seed += 1);
+        joined.join(repeated, 3, false).unwrap();
         assert_eq!(ranks(&joined), [2, 2, 0]);
         let repetitions: Vec<_> = joined.runs.iter().map(|run| run.repetition).collect();
         assert_eq!(repetitions, [0, 0, 0, 0, 1, 1]);
@@ -251,8 +257,8 @@ mod tests {
         });
         joined.join(other, 2, false).unwrap();
         let text = joined.to_text();
-        let is_named = |clients| text.contains(&format!("500 /s open, {clients} clients"));
-        assert!(is_named(2) && is_named(64), "{text}");
+        let is_mentioned = |clients| text.contains(&format!("500 /s open, {clients} clients"));
+        assert!(is_mentioned(2) && is_mentioned(64), "{text}");
     }
 
     #[test]
@@ -260,13 +266,13 @@ mod tests {
         let mut other = report(64);
         other.environment.git = "fedcba987654".into();
         let mut joined = report(64);
-        let alone = joined.clone();
+        let original = joined.clone();
         let differences = "commit 0123456789ab-dirty and fedcba987654";
         assert_eq!(
             joined.join(other.clone(), 2, false),
             Err(JoinError::Conditions(differences.into()))
         );
-        assert_eq!(joined, alone);
+        assert_eq!(joined, original);
         other.runs[0].split = Split::Groups(8);
         joined.join(other, 2, true).unwrap();
         assert_eq!(joined.runs[2].title(), "raft, 8 groups, report 2");
@@ -280,19 +286,20 @@ mod tests {
         assert_eq!(report(1024).join(joined, 2, true), Err(JoinError::Mixed));
     }
 
-    /// Their runs have the same fields.
+    /// The runs of such reports have equal fields, so only the command lines distinguish them.
     #[test]
     fn reports_with_other_flags_or_times_are_not_ranked_together() {
         let mut delayed = report(64);
         delayed.command.push_str(" --commit-delay=2ms");
-        let mut apart = report(64);
-        apart.command.push_str(" --apply-apart");
+        let mut other_placement = report(64);
+        other_placement.command.push_str(" --apply-apart");
         let mut short = report(64);
         short.runs.iter_mut().for_each(|run| run.seconds = 2.0);
         let mut paused = report(64);
         paused.command.push_str(" --fault pause:1@1s+2s");
-        let mut far = report(64);
-        far.runs
+        let mut remote = report(64);
+        remote
+            .runs
             .iter_mut()
             .for_each(|run| run.placement = "nodes on db1".into());
         let mut newer = report(64);
@@ -303,9 +310,9 @@ mod tests {
                 paused,
                 "--fault kill:leader@3s and kill:leader@3s pause:1@1s+2s",
             ),
-            (far, "place same host and nodes on db1"),
+            (remote, "place same host and nodes on db1"),
             (delayed, "--commit-delay not given and 2ms"),
-            (apart, "--apply-apart not given and given"),
+            (other_placement, "--apply-apart not given and given"),
             (short, "seconds measured 8 and 2"),
         ] {
             let mut joined = report(64);
@@ -331,13 +338,13 @@ mod tests {
             report.environment.git = UNKNOWN.into();
             report
         };
-        for (mut joined, other, what) in [
+        for (mut joined, other, expected) in [
             (unknown(64), unknown(1024), "first: commit"),
             (report(64), report(1024), "first: changes since the commit"),
         ] {
             joined.join(other, 2, false).unwrap();
             let text = joined.to_text();
-            assert!(text.contains(what), "{text}");
+            assert!(text.contains(expected), "{text}");
         }
     }
 

@@ -59,8 +59,10 @@ impl Layout {
     /// The keys and these columns, with at most `limit` characters in a line of a cell.
     fn table(&self, columns: &[usize], limit: usize) -> Table {
         let cells = |row: &Vec<String>| -> Vec<String> {
-            let shown = (0..self.keys).chain(columns.iter().copied());
-            shown.map(|column| wrap(&row[column], limit)).collect()
+            let visible_columns = (0..self.keys).chain(columns.iter().copied());
+            visible_columns
+                .map(|column| wrap(&row[column], limit))
+                .collect()
         };
         let mut table = Table::new();
         table.load_style(presets::UTF8_BORDERS_ONLY);
@@ -86,12 +88,12 @@ fn wrap(mut text: &str, limit: usize) -> String {
     while let Some((end, _)) = text.char_indices().nth(limit) {
         let line = &text[..end];
         // A space after a digit separates thousands or precedes a unit.
-        let mut spaces = line.rmatch_indices(' ').map(|(at, _)| at);
-        let space = spaces.find(|at| !line[..*at].ends_with(|c: char| c.is_ascii_digit()));
+        let mut spaces = line.rmatch_indices(' ').map(|(offset, _)| offset);
+        let space = spaces.find(|offset| !line[..*offset].ends_with(|c: char| c.is_ascii_digit()));
         let end = line
             .rfind([',', '+', ':'])
             .or(space)
-            .map_or(end, |at| at + 1);
+            .map_or(end, |offset| offset + 1);
         lines.push(text[..end].trim_end());
         text = text[end..].trim_start();
     }

@@ -6,12 +6,12 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// For `#[serde(with)]`: writes an all-zero value as null.
-pub(super) fn serialize<T, S>(whole: &T, to: S) -> Result<S::Ok, S::Error>
+pub(super) fn serialize<T, S>(value: &T, to: S) -> Result<S::Ok, S::Error>
 where
     T: Serialize + Default + PartialEq,
     S: Serializer,
 {
-    let measured = (*whole != T::default()).then_some(whole);
+    let measured = (*value != T::default()).then_some(value);
     measured.serialize(to)
 }
 
@@ -35,10 +35,10 @@ pub(super) const fn unknown() -> f64 {
 }
 
 /// One figure of a latency or a cost; `NaN` when it was not measured.
-pub(super) fn figure<T: Default + PartialEq>(whole: &T, of: impl Fn(&T) -> f64) -> f64 {
-    if *whole == T::default() {
+pub(super) fn figure<T: Default + PartialEq>(value: &T, select: impl Fn(&T) -> f64) -> f64 {
+    if *value == T::default() {
         f64::NAN
     } else {
-        of(whole)
+        select(value)
     }
 }

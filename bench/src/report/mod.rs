@@ -137,7 +137,7 @@ impl Report {
             }
         }
         remove_others(&raw, &written)?;
-        for end in drawing::ENDS {
+        for end in drawing::FILE_SUFFIXES {
             remove_old(&Self::drawing(dir, end))?;
         }
         write(&dir.join("report.html"), &self.to_html())
@@ -166,9 +166,12 @@ impl Report {
         // The schema is checked first: errors about the fields of another schema would only confuse.
         let value: serde_json::Value = serde_json::from_str(&text).map_err(malformed)?;
         match value.get("schema").and_then(serde_json::Value::as_u64) {
-            Some(found) if found != u64::from(SCHEMA) => {
-                let found = u32::try_from(found).unwrap_or(u32::MAX);
-                Err(ReportError::Schema { path, found })
+            Some(schema) if schema != u64::from(SCHEMA) => {
+                let schema = u32::try_from(schema).unwrap_or(u32::MAX);
+                Err(ReportError::Schema {
+                    path,
+                    found: schema,
+                })
             }
             // Parse the text again: `value` silently keeps the last of two duplicate fields,
             // whereas this reports the line.
@@ -215,10 +218,10 @@ impl Report {
     pub fn write_drawings(&self, dir: &Path) -> Result<Vec<PathBuf>, ReportError> {
         let mut written = Vec::new();
         let groups = group::groups(self);
-        let swept =
+        let sweep_svg =
             sweep::Sweep::of(&groups).and_then(|all| sweep::file(&all, &all.figures()[..2]));
-        let texts = Drawings::of(&groups).files().into_iter().chain([swept]);
-        for (end, text) in drawing::ENDS.into_iter().zip(texts) {
+        let texts = Drawings::of(&groups).files().into_iter().chain([sweep_svg]);
+        for (end, text) in drawing::FILE_SUFFIXES.into_iter().zip(texts) {
             let path = Self::drawing(dir, end);
             match text {
                 Some(text) => {
@@ -325,9 +328,9 @@ fn timeline(run: &Run) -> String {
         } = point;
         // No operation ended in this second. Leave the cell empty, because the latency was not
         // zero.
-        let [p50, p99, max] = [p50, p99, max].map(|us| match us {
+        let [p50, p99, max] = [p50, p99, max].map(|microseconds| match microseconds {
             0 => String::new(),
-            us => us.to_string(),
+            microseconds => microseconds.to_string(),
         });
         text.push_str(&format!("{second},{operations},{p50},{p99},{max}\n"));
     }

@@ -19,8 +19,8 @@ pub(super) fn grouped(number: f64) -> String {
     }
     let digits = format!("{:.0}", number.abs());
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(' ');
         }
         text.push(digit);
@@ -41,21 +41,21 @@ pub(super) fn rate(per_second: f64) -> String {
 }
 
 /// Formats a duration: `574 µs`, `2.10 ms`, `1.00 s`.
-pub(super) fn micros(us: f64) -> String {
-    match us {
-        us if us.is_nan() => UNKNOWN.to_owned(),
-        us if us < 1_000.0 => format!("{us:.0} µs"),
-        us if us < 1_000_000.0 => format!("{:.2} ms", us / 1_000.0),
-        us => format!("{:.2} s", us / 1_000_000.0),
+pub(super) fn micros(microseconds: f64) -> String {
+    match microseconds {
+        microseconds if microseconds.is_nan() => UNKNOWN.to_owned(),
+        microseconds if microseconds < 1_000.0 => format!("{microseconds:.0} µs"),
+        microseconds if microseconds < 1_000_000.0 => format!("{:.2} ms", microseconds / 1_000.0),
+        microseconds => format!("{:.2} s", microseconds / 1_000_000.0),
     }
 }
 
 /// A time without trailing zeros, for axes: `500 µs`, `2 ms`, `1.5 s`.
-pub(super) fn short_time(us: f64) -> String {
-    let (value, unit) = match us {
-        us if us < 1_000.0 => (us.round(), "µs"),
-        us if us < 1_000_000.0 => (us / 1_000.0, "ms"),
-        us => (us / 1_000_000.0, "s"),
+pub(super) fn short_time(microseconds: f64) -> String {
+    let (value, unit) = match microseconds {
+        microseconds if microseconds < 1_000.0 => (microseconds.round(), "µs"),
+        microseconds if microseconds < 1_000_000.0 => (microseconds / 1_000.0, "ms"),
+        microseconds => (microseconds / 1_000_000.0, "s"),
     };
     format!("{} {unit}", (value * 100.0).round() / 100.0)
 }
@@ -82,7 +82,7 @@ pub(super) fn factor(ratio: f64) -> String {
 }
 
 /// `1 key`, `10 000 keys`.
-pub(super) fn counted(count: f64, noun: &str) -> String {
+pub(super) fn count_with_noun(count: f64, noun: &str) -> String {
     let plural = if count == 1.0 { "" } else { "s" };
     format!("{} {noun}{plural}", grouped(count))
 }

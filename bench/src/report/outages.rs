@@ -5,7 +5,7 @@ use super::{
     group::{Group, sorted},
     model::{FaultReport, InDoubt, Outage},
     summary,
-    table::called,
+    table::distinct_title,
 };
 
 /// The columns of [`rows`]. The first three contain text.
@@ -24,13 +24,17 @@ pub(super) const LEGEND: &str = "Outages of writes and reads as the clients saw 
     and the time for which undecided transactions kept their locks:";
 
 /// The median of one figure of a fault over the repetitions that measured it.
-fn median(group: &Group<'_>, fault: usize, of: impl Fn(&FaultReport) -> Option<f64>) -> f64 {
-    group.detail(|run| of(run.faults.get(fault)?))
+fn median(group: &Group<'_>, fault: usize, select: impl Fn(&FaultReport) -> Option<f64>) -> f64 {
+    group.detail(|run| select(run.faults.get(fault)?))
 }
 
-fn duration(group: &Group<'_>, fault: usize, of: impl Fn(&FaultReport) -> Option<f64>) -> String {
+fn duration(
+    group: &Group<'_>,
+    fault: usize,
+    select: impl Fn(&FaultReport) -> Option<f64>,
+) -> String {
     let run = group.first();
-    summary::outage(run, &run.faults[fault], median(group, fault, of))
+    summary::outage(run, &run.faults[fault], median(group, fault, select))
 }
 
 fn length(outage: Option<Outage>) -> Option<f64> {
@@ -60,7 +64,7 @@ pub(super) fn in_doubt_sentence(groups: &[&Group<'_>], fault: usize) -> String {
         ))
     });
     match times.collect::<Vec<_>>().join(", ") {
-        none if none.is_empty() => none,
+        empty if empty.is_empty() => empty,
         times => format!(" Transactions stayed in doubt for {times}."),
     }
 }
@@ -73,10 +77,10 @@ pub(super) fn rows<'a>(groups: &'a [Group<'a>]) -> Vec<(&'a Group<'a>, Vec<Strin
             if fault.writes.or(fault.reads).is_none() {
                 continue;
             }
-            let at = fault.planned_s.unwrap_or(fault.at_s);
+            let at_s = fault.planned_s.unwrap_or(fault.at_s);
             let names = [
-                called(groups, group.first()),
-                printable(&format!("{} {} at {at:.1} s", fault.kind, fault.target)),
+                distinct_title(groups, group.first()),
+                printable(&format!("{} {} at {at_s:.1} s", fault.kind, fault.target)),
             ];
             let mut add =
                 |cells: [String; 5]| rows.push((group, [&names[..], &cells[..]].concat()));

@@ -27,7 +27,7 @@ impl SearchStep {
     #[must_use]
     pub fn is_measured(&self) -> bool {
         let mut unmeasured = UNMEASURED.iter();
-        self.held || !unmeasured.any(|why| self.why.starts_with(why))
+        self.held || !unmeasured.any(|reason| self.why.starts_with(reason))
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Share {
 }
 
 /// Results of all searches for one algorithm, all repetitions together.
-pub(super) struct Found<'a> {
+pub(super) struct SearchResult<'a> {
     pub(super) algorithm: &'a str,
     pub(super) bound_us: u64,
     /// The median; none when a repetition found no rate.
@@ -50,7 +50,7 @@ pub(super) struct Found<'a> {
     pub(super) shares: Vec<Share>,
 }
 
-impl<'a> Found<'a> {
+impl<'a> SearchResult<'a> {
     /// `5 000 [4 800, 5 200]`; `at least 5 000` when higher rates could not be measured.
     pub(super) fn rate_text(&self) -> String {
         let is_open = self.is_open();
@@ -80,21 +80,25 @@ impl<'a> Found<'a> {
 
     /// Why the search ended: `5 300 /s did not hold: p99 is 12000 µs`. `None` if the initial closed
     /// loop failed.
-    pub(super) fn ending(&self) -> Option<String> {
+    pub(super) fn stop_reason(&self) -> Option<String> {
         let step = limit(self.deciding()?)?;
-        let what = match step {
+        let description = match step {
             SearchStep { held: true, .. } => return None,
             step if step.is_measured() => "did not hold",
             _ => "could not be measured",
         };
-        Some(format!("{} /s {what}: {}", grouped(step.rate), step.why))
+        Some(format!(
+            "{} /s {description}: {}",
+            grouped(step.rate),
+            step.why
+        ))
     }
 
     /// The repetition that determines the result.
     fn deciding(&self) -> Option<&'a Search> {
-        let find = |is: &dyn Fn(&Search) -> bool| {
+        let find = |predicate: &dyn Fn(&Search) -> bool| {
             let mut searches = self.searches.iter().copied();
-            searches.find(|search| is(search))
+            searches.find(|search| predicate(search))
         };
         find(&|search| search.rate.is_none() && !is_open(search))
             .or_else(|| find(&|search| search.rate.is_none()))
@@ -109,12 +113,12 @@ fn limit(search: &Search) -> Option<&SearchStep> {
         // A search without a result ended at its last step.
         return search.steps.last();
     };
-    let above = search
+    let failed_steps = search
         .steps
         .iter()
         .filter(|step| !step.held && step.rate > rate);
     // Each rate is tried twice. Prefer the attempt that measured it.
-    above.min_by(|a, b| {
+    failed_steps.min_by(|a, b| {
         let by_rate = a.rate.total_cmp(&b.rate);
         by_rate.then(b.is_measured().cmp(&a.is_measured()))
     })
@@ -144,15 +148,15 @@ fn most_possible(search: &Search) -> f64 {
 }
 
 /// Results of the searches, the highest rate first.
-pub(super) fn found(report: &Report) -> Vec<Found<'_>> {
-    let mut all: Vec<Found<'_>> = Vec::new();
+pub(super) fn search_results(report: &Report) -> Vec<SearchResult<'_>> {
+    let mut all: Vec<SearchResult<'_>> = Vec::new();
     for search in &report.searches {
         match all
             .iter_mut()
             .find(|found| found.algorithm == search.algorithm)
         {
             Some(found) => found.searches.push(search),
-            None => all.push(Found {
+            None => all.push(SearchResult {
                 algorithm: &search.algorithm,
                 bound_us: search.bound_us,
                 rate: None,
@@ -166,10 +170,10 @@ pub(super) fn found(report: &Report) -> Vec<Found<'_>> {
         let rates: Option<Vec<f64>> = found.searches.iter().map(|search| search.rate).collect();
         let rates = rates.unwrap_or_default();
         found.rate = median(&rates);
-        let ends = rates.iter().copied();
+        let bounds = rates.iter().copied();
         found.range = (
-            ends.clone().reduce(f64::min).unwrap_or_default(),
-            ends.reduce(f64::max).unwrap_or_default(),
+            bounds.clone().reduce(f64::min).unwrap_or_default(),
+            bounds.reduce(f64::max).unwrap_or_default(),
         );
     }
     all.sort_by(|a, b| b.rate.unwrap_or(0.0).total_cmp(&a.rate.unwrap_or(0.0)));
@@ -185,7 +189,7 @@ fn shares(report: &Report, algorithm: &str) -> Vec<Share> {
     percents.sort_unstable();
     percents.dedup();
     let share = |percent| {
-        let of = |time: fn(&Latency) -> u64| {
+        let median_of = |time: fn(&Latency) -> u64| {
             let valid = runs().filter(|run| run.verdict.valid);
             let times = valid.filter(|run| run.share == Some(percent));
             let times = times.map(|run| figure(&run.latency_us, |latency| time(latency) as f64));
@@ -194,8 +198,8 @@ fn shares(report: &Report, algorithm: &str) -> Vec<Share> {
         };
         Share {
             percent,
-            p50: of(|latency| latency.p50),
-            p99: of(|latency| latency.p99),
+            p50: median_of(|latency| latency.p50),
+            p99: median_of(|latency| latency.p99),
         }
     };
     percents.into_iter().map(share).collect()
@@ -206,12 +210,12 @@ mod tests {
     use super::*;
 
     fn search(rate: Option<f64>, steps: &[(f64, &str)]) -> Search {
-        let step = |(rate, why): &(f64, &str)| SearchStep {
+        let step = |(rate, reason): &(f64, &str)| SearchStep {
             rate: *rate,
             throughput_ops: *rate,
             p99_us: 900,
-            held: why.is_empty(),
-            why: (*why).to_owned(),
+            held: reason.is_empty(),
+            why: (*reason).to_owned(),
         };
         Search {
             algorithm: "raft".into(),
@@ -223,37 +227,47 @@ mod tests {
     }
 
     /// Returns the rendered result, and the reason why the search ended.
-    fn told(searches: Vec<Search>) -> (String, String) {
+    fn render_result(searches: Vec<Search>) -> (String, String) {
         let mut report: Report =
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
         report.searches = searches;
-        let found = found(&report);
-        (found[0].rate_text(), found[0].ending().unwrap_or_default())
+        let results = search_results(&report);
+        (
+            results[0].rate_text(),
+            results[0].stop_reason().unwrap_or_default(),
+        )
     }
 
     #[test]
     fn missed_bound_is_distinguished_from_failed_measurement() {
         let (slow, starved) = ("p99 is 12000 µs", "starved: free clients");
-        let held = search(Some(500.0), &[(900.0, starved), (500.0, ""), (600.0, slow)]);
+        let sustained = search(Some(500.0), &[(900.0, starved), (500.0, ""), (600.0, slow)]);
         let open = search(Some(500.0), &[(900.0, slow), (500.0, ""), (600.0, starved)]);
-        let never = search(None, &[(900.0, starved), (450.0, slow)]);
+        let unsustained = search(None, &[(900.0, starved), (450.0, slow)]);
         let unknown = search(None, &[(900.0, slow), (450.0, starved)]);
-        let expected = |rate: &str, ending: &str| (rate.to_owned(), ending.to_owned());
+        let expected = |rate: &str, stop_reason: &str| (rate.to_owned(), stop_reason.to_owned());
         let by_system = expected("500", "600 /s did not hold: p99 is 12000 µs");
         let by_clients = "600 /s could not be measured: starved: free clients";
         let by_clients = expected("at least 500", by_clients);
-        assert_eq!(told(vec![held.clone()]), by_system);
-        assert_eq!(told(vec![open.clone()]), by_clients);
-        assert_eq!(told(vec![held, open]), by_clients, "one of two");
-        let none = expected("none held", "450 /s did not hold: p99 is 12000 µs");
-        assert_eq!(told(vec![never.clone()]), none);
-        let ending = "450 /s could not be measured: starved: free clients";
+        assert_eq!(render_result(vec![sustained.clone()]), by_system);
+        assert_eq!(render_result(vec![open.clone()]), by_clients);
         assert_eq!(
-            told(vec![unknown.clone()]),
-            expected("not measured", ending)
+            render_result(vec![sustained, open]),
+            by_clients,
+            "one of two"
         );
-        assert_eq!(told(vec![unknown, never]), none);
-        assert_eq!(told(vec![search(None, &[])]), expected("not measured", ""));
+        let without_rate = expected("none held", "450 /s did not hold: p99 is 12000 µs");
+        assert_eq!(render_result(vec![unsustained.clone()]), without_rate);
+        let stop_reason = "450 /s could not be measured: starved: free clients";
+        assert_eq!(
+            render_result(vec![unknown.clone()]),
+            expected("not measured", stop_reason)
+        );
+        assert_eq!(render_result(vec![unknown, unsustained]), without_rate);
+        assert_eq!(
+            render_result(vec![search(None, &[])]),
+            expected("not measured", "")
+        );
     }
 
     #[test]
@@ -277,6 +291,6 @@ mod tests {
             (600.0, "p99 is 12000 µs"),
             (600.0, "starved: "),
         ];
-        assert_eq!(told(vec![search(Some(500.0), &tries)]).0, "500");
+        assert_eq!(render_result(vec![search(Some(500.0), &tries)]).0, "500");
     }
 }

@@ -44,17 +44,17 @@ pub(super) struct SiteRow {
 impl SiteRow {
     /// In the order of the sites. Empty for a group whose figures are withheld.
     pub(super) fn all(group: &Group<'_>) -> Vec<Self> {
-        let row = |(at, site): (usize, &Site)| {
-            let times = |of: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
+        let row = |(index, site): (usize, &Site)| {
+            let times = |select: fn(&Site) -> Option<Latency>, predicted: Option<u64>| {
                 let median = |percentile: fn(Latency) -> u64| {
-                    group.detail(|run| Some(percentile(of(run.sites.get(at)?)?) as f64))
+                    group.detail(|run| Some(percentile(select(run.sites.get(index)?)?) as f64))
                 };
                 let p50 = median(|latency| latency.p50);
                 let predicted = predicted.filter(|_| !p50.is_nan());
                 Times {
                     p50,
                     p99: median(|latency| latency.p99),
-                    predicted: predicted.map_or(f64::NAN, |us| us as f64),
+                    predicted: predicted.map_or(f64::NAN, |microseconds| microseconds as f64),
                 }
             };
             Self {
@@ -79,7 +79,7 @@ impl SiteRow {
 pub(super) struct Column {
     pub(super) title: String,
     kind: Kind,
-    of: fn(Times) -> f64,
+    select: fn(Times) -> f64,
 }
 
 impl Column {
@@ -92,10 +92,10 @@ impl Column {
             ("p99", |times| times.p99),
         ];
         let all = Kind::ALL.into_iter().flat_map(|kind| {
-            FIGURES.map(|(name, of)| Self {
+            FIGURES.map(|(name, select)| Self {
                 title: format!("{} {name}", kind.word()),
                 kind,
-                of,
+                select,
             })
         });
         all.filter(|column| rows.iter().any(|(_, row)| !column.value(row).is_nan()))
@@ -103,7 +103,7 @@ impl Column {
     }
 
     pub(super) fn value(&self, row: &SiteRow) -> f64 {
-        (self.of)(row.of(self.kind))
+        (self.select)(row.of(self.kind))
     }
 }
 

@@ -50,10 +50,10 @@ const PERCENTILES: [Percentile; 4] = [
 /// where the two are equal.
 pub(super) fn gaps(group: &Group<'_>) -> Option<[Gap; 4]> {
     group.first().rate?;
-    Some(PERCENTILES.map(|(name, of)| Gap {
+    Some(PERCENTILES.map(|(name, select)| Gap {
         name,
-        response_us: group.response(of),
-        service_us: group.service(of),
+        response_us: group.response(select),
+        service_us: group.service(select),
     }))
 }
 
@@ -97,8 +97,8 @@ pub(super) fn recovered(fault: &FaultReport) -> Option<String> {
 /// `412 ms`; `> 5000 ms` if the outage lasted until the end of the run.
 pub(super) fn outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
     if ms.is_infinite() {
-        let seen = (run.seconds - fault.at_s).max(0.0) * 1000.0;
-        return format!("> {seen:.0} ms");
+        let observed_ms = (run.seconds - fault.at_s).max(0.0) * 1000.0;
+        return format!("> {observed_ms:.0} ms");
     }
     match ms.is_nan() {
         true => decimals(ms, 0),
@@ -116,9 +116,10 @@ pub(super) fn outages(group: &Group<'_>) -> String {
 
 /// Explains the marks that the percentiles of these groups have.
 pub(super) fn marks(groups: &[Group<'_>]) -> Vec<&'static str> {
-    let any = |has: fn(&Group<'_>) -> bool| groups.iter().any(|g| g.is_safe() && has(g));
-    let aborts = any(|group| group.has_many_aborts() && group.goodput() > 0.0);
-    let has_bound = any(|group| {
+    let any_group =
+        |predicate: fn(&Group<'_>) -> bool| groups.iter().any(|g| g.is_safe() && predicate(g));
+    let aborts = any_group(|group| group.has_many_aborts() && group.goodput() > 0.0);
+    let has_bound = any_group(|group| {
         let text = |share| group.percentile(share, |run| Some(run.latency_us), |l| l.max);
         [0.5, 0.9, 0.99, 0.999].map(text).concat().contains('≥')
     });

@@ -107,8 +107,8 @@ impl<'a> Series<'a> {
 impl<'a> Sweep<'a> {
     /// None unless some algorithm was measured at several values of one setting.
     pub(super) fn of(groups: &'a [Group<'a>]) -> Option<Self> {
-        let named = groups.iter().flat_map(|group| &group.first().swept);
-        let mut axes = named.copied().collect::<Vec<_>>();
+        let swept_settings = groups.iter().flat_map(|group| &group.first().swept);
+        let mut axes = swept_settings.copied().collect::<Vec<_>>();
         axes.dedup();
         let mut sweeps = axes
             .into_iter()
@@ -125,8 +125,8 @@ impl<'a> Sweep<'a> {
                 continue;
             }
             let (name, value) = (run.title(), run.setting(axis));
-            let known = key.iter().find(|(_, known)| *known == name);
-            let style = known.map(|(style, _)| *style).unwrap_or_else(|| {
+            let existing = key.iter().find(|(_, existing)| *existing == name);
+            let style = existing.map(|(style, _)| *style).unwrap_or_else(|| {
                 let style = Style::next(&run.algorithm, key.iter().map(|(style, _)| *style));
                 key.push((style, name.clone()));
                 style
@@ -142,7 +142,7 @@ impl<'a> Sweep<'a> {
                 series: Vec::new(),
             };
             let panel = find_or_push(&mut panels, |panel| panel.label == label, new);
-            find_or_push(&mut panel.values, |known| *known == value, || value);
+            find_or_push(&mut panel.values, |existing| *existing == value, || value);
             let new = || Series {
                 name: name.clone(),
                 style,
@@ -163,12 +163,12 @@ impl<'a> Sweep<'a> {
     }
 
     /// Whether a group is at the lowest and at the highest value of its series. Both, if it is in none.
-    pub(super) fn ends(&self, group: &Group<'_>) -> (bool, bool) {
+    pub(super) fn is_at_extremes(&self, group: &Group<'_>) -> (bool, bool) {
         let value = group.first().setting(self.axis);
         let mut all = self.panels.iter().flat_map(|panel| &panel.series);
         let has_group = |series: &&Series<'_>| {
-            let found = series.at(value);
-            found.is_some_and(|found| std::ptr::eq(found.first(), group.first()))
+            let candidate = series.at(value);
+            candidate.is_some_and(|candidate| std::ptr::eq(candidate.first(), group.first()))
         };
         all.find(has_group).map_or((true, true), |series| {
             let values = || series.points.iter().map(|point| point.0);
@@ -218,14 +218,14 @@ impl<'a> Sweep<'a> {
 
 fn find_or_push<T>(
     all: &mut Vec<T>,
-    is_it: impl Fn(&T) -> bool,
+    is_match: impl Fn(&T) -> bool,
     new: impl FnOnce() -> T,
 ) -> &mut T {
-    let at = all.iter().position(is_it).unwrap_or_else(|| {
+    let index = all.iter().position(is_match).unwrap_or_else(|| {
         all.push(new());
         all.len() - 1
     });
-    &mut all[at]
+    &mut all[index]
 }
 
 impl Report {

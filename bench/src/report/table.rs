@@ -10,8 +10,8 @@ use super::{
     group::{Family, Group, brackets, groups, sorted},
     layout::Layout,
     model::{Durability, Latency, Report, Run},
-    number::{counted, decimals, grouped, micros, percent, rate},
-    search::found,
+    number::{count_with_noun, decimals, grouped, micros, percent, rate},
+    search::search_results,
     sites, summary,
 };
 use crate::workload::Workload;
@@ -30,13 +30,13 @@ impl Run {
                 micros(self.latency_us.p50 as f64)
             ),
         };
-        let mark = match self.abort_share() {
+        let suffix = match self.abort_share() {
             _ if !self.verdict.valid => " (invalid)".to_owned(),
             _ if self.livelocked => " (livelock)".to_owned(),
             share if share >= MANY_ABORTS => format!(" ({} aborted)", percent(share)),
             _ => String::new(),
         };
-        format!("{}: {result}{mark}", self.title())
+        format!("{}: {result}{suffix}", self.title())
     }
 }
 
@@ -63,19 +63,19 @@ impl Report {
         text.push_str(&outages(&groups));
         for run in groups.iter().flat_map(|group| &group.runs) {
             if let Some(floor) = &run.floor {
-                text.push_str(&format!("{}: {floor}\n", called(&groups, run)));
+                text.push_str(&format!("{}: {floor}\n", distinct_title(&groups, run)));
             }
         }
         text.push_str(&idle(&groups));
         text.push_str(&searches(self));
         for group in groups.iter().filter(|group| group.is_safe()) {
-            let title = called(&groups, group.first());
+            let title = distinct_title(&groups, group.first());
             if let Some(gap) = summary::omission(group) {
                 text.push_str(&format!("{title}: {}\n", gap.sentence()));
             }
             let faults = group.runs.iter().flat_map(|run| &run.faults);
-            for told in faults.filter_map(summary::recovered) {
-                text.push_str(&format!("{title}: {told}\n"));
+            for sentence in faults.filter_map(summary::recovered) {
+                text.push_str(&format!("{title}: {sentence}\n"));
             }
         }
         text.push_str(&notes(&groups));
@@ -149,8 +149,12 @@ fn compared(groups: &[Group<'_>]) -> String {
     if algorithms.is_empty() {
         algorithms.clone_from(&baselines);
     }
-    let is_shared = |of: Describe| algorithms.windows(2).all(|pair| of(pair[0]) == of(pair[1]));
-    let (common, own): (Option<Describe>, Option<Describe>) =
+    let is_shared = |describe: Describe| {
+        algorithms
+            .windows(2)
+            .all(|pair| describe(pair[0]) == describe(pair[1]))
+    };
+    let (common, per_row): (Option<Describe>, Option<Describe>) =
         match (is_shared(pace), is_shared(work)) {
             (true, true) => (Some(load), None),
             (true, false) => (Some(pace), Some(work)),
@@ -167,7 +171,7 @@ fn compared(groups: &[Group<'_>]) -> String {
         }
     }
     let is_shown = |column: &&Column| match column.name {
-        LOAD => own.is_some(),
+        LOAD => per_row.is_some(),
         _ => column.says_something(groups),
     };
     let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
@@ -175,9 +179,13 @@ fn compared(groups: &[Group<'_>]) -> String {
     let mut rows = Vec::new();
     for group in sorted(groups) {
         let cells = columns.iter().map(|column| match column.name {
-            LOAD => own.unwrap_or(load)(group.first()),
+            LOAD => per_row.unwrap_or(load)(group.first()),
             RANK if are_mixed && group.rank.is_some() => {
-                format!("{}: {}", group.family.title().to_lowercase(), place(group))
+                format!(
+                    "{}: {}",
+                    group.family.title().to_lowercase(),
+                    rank_cell(group)
+                )
             }
             _ => column.text(group),
         });
@@ -207,15 +215,15 @@ fn contention(groups: &[Group<'_>]) -> String {
     }
     let row = |group: &Group<'_>| {
         vec![
-            called(groups, group.first()),
+            distinct_title(groups, group.first()),
             rate(group.goodput()),
             decimals(group.detail(|run| run.per_operation.retries), 2),
             micros(group.detail(|run| run.longest_stall_ms) * 1e3),
             decimals(group.detail(|run| run.fairness), 2),
         ]
     };
-    let shown = sorted(groups).into_iter();
-    let shown = shown.filter(|group| group.is_safe() && !group.first().is_baseline());
+    let visible = sorted(groups).into_iter();
+    let visible = visible.filter(|group| group.is_safe() && !group.first().is_baseline());
     let header = [
         "contention",
         "goodput/s",
@@ -223,7 +231,11 @@ fn contention(groups: &[Group<'_>]) -> String {
         "longest stall",
         "fairness",
     ];
-    table_of(header.map(String::from).into(), 1, shown.map(row).collect())
+    table_of(
+        header.map(String::from).into(),
+        1,
+        visible.map(row).collect(),
+    )
 }
 
 /// Latency by the clients' location, if they have one.
@@ -236,7 +248,7 @@ fn locations(groups: &[Group<'_>]) -> String {
     let mut header = vec!["clients in".to_owned(), "algorithm".to_owned()];
     header.extend(columns.iter().map(|column| column.title.clone()));
     let rows = rows.iter().map(|(group, row)| {
-        let mut cells = vec![printable(&row.name), called(groups, group.first())];
+        let mut cells = vec![printable(&row.name), distinct_title(groups, group.first())];
         cells.extend(columns.iter().map(|column| micros(column.value(row))));
         cells
     });
@@ -250,13 +262,13 @@ fn idle(groups: &[Group<'_>]) -> String {
     let mut clusters = SortedSet::new();
     let mut used = Vec::new();
     let measured = groups.iter().filter(|group| group.idle().is_some());
-    let sizes: SortedSet<_> = measured.map(|group| place_of(group.first())).collect();
+    let sizes: SortedSet<_> = measured.map(|group| placement_of(group.first())).collect();
     let has_one_size = sizes.len() == 1;
     for group in groups {
         let run = group.first();
         let name = match has_one_size {
             true => run.title(),
-            false => format!("{} ({})", run.title(), place_of(run)),
+            false => format!("{} ({})", run.title(), placement_of(run)),
         };
         if let Some(idle) = group.idle()
             && clusters.insert(name.clone())
@@ -275,7 +287,7 @@ fn idle(groups: &[Group<'_>]) -> String {
 
 /// Results of the searches, if there are any.
 fn searches(report: &Report) -> String {
-    let found = found(report);
+    let found = search_results(report);
     let Some(first) = found.first() else {
         return String::new();
     };
@@ -306,8 +318,8 @@ fn searches(report: &Report) -> String {
     }
     let mut text = table_of(header, 1, rows);
     for found in &found {
-        if let Some(ending) = found.ending() {
-            text.push_str(&format!("{}: {ending}\n", found.algorithm));
+        if let Some(stop_reason) = found.stop_reason() {
+            text.push_str(&format!("{}: {stop_reason}\n", found.algorithm));
         }
     }
     text
@@ -319,12 +331,12 @@ struct Column {
     /// Whether the column is a measurement. Those are hidden for a run that violated a safety
     /// property.
     figure: bool,
-    of: fn(&Group<'_>) -> String,
-    shown: Shown,
+    select: fn(&Group<'_>) -> String,
+    visibility: Visibility,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shown {
+enum Visibility {
     Always,
     /// Shown only if some row has a value.
     WhenAny,
@@ -333,12 +345,12 @@ enum Shown {
 const LOAD: &str = "load";
 const RANK: &str = "rank";
 
-const fn figure(name: &'static str, of: fn(&Group<'_>) -> String) -> Column {
+const fn figure(name: &'static str, select: fn(&Group<'_>) -> String) -> Column {
     Column {
         name,
         figure: true,
-        of,
-        shown: Shown::Always,
+        select,
+        visibility: Visibility::Always,
     }
 }
 
@@ -346,26 +358,26 @@ const COLUMNS: [Column; 18] = [
     Column {
         name: "algorithm",
         figure: false,
-        of: |group| group.first().title(),
-        shown: Shown::Always,
+        select: |group| group.first().title(),
+        visibility: Visibility::Always,
     },
     Column {
         name: "nodes",
         figure: false,
-        of: |group| nodes(group.first()).to_string(),
-        shown: Shown::Always,
+        select: |group| nodes(group.first()).to_string(),
+        visibility: Visibility::Always,
     },
     Column {
         name: "disk",
         figure: false,
-        of: |group| disk(group.first()).to_owned(),
-        shown: Shown::Always,
+        select: |group| disk(group.first()).to_owned(),
+        visibility: Visibility::Always,
     },
     Column {
         name: LOAD,
         figure: false,
-        of: |group| load(group.first()),
-        shown: Shown::Always,
+        select: |group| load(group.first()),
+        visibility: Visibility::Always,
     },
     figure("ops/s", |group| group.throughput()),
     figure("p50", |group| time(group, 0.5, |latency| latency.p50)),
@@ -375,30 +387,30 @@ const COLUMNS: [Column; 18] = [
     Column {
         name: "read p50",
         figure: true,
-        of: |group| median_in_mix(group, |run| run.reads_us),
-        shown: Shown::WhenAny,
+        select: |group| median_in_mix(group, |run| run.reads_us),
+        visibility: Visibility::WhenAny,
     },
     Column {
         name: "write p50",
         figure: true,
-        of: |group| median_in_mix(group, |run| run.writes_us),
-        shown: Shown::WhenAny,
+        select: |group| median_in_mix(group, |run| run.writes_us),
+        visibility: Visibility::WhenAny,
     },
     // In a closed loop, service time equals response time.
     Column {
         name: "service p99",
         figure: true,
-        of: |group| match group.first().rate {
+        select: |group| match group.first().rate {
             Some(_) => micros(group.service(|latency| latency.p99)),
             None => String::new(),
         },
-        shown: Shown::WhenAny,
+        visibility: Visibility::WhenAny,
     },
     Column {
         name: "not done",
         figure: true,
-        of: not_done,
-        shown: Shown::WhenAny,
+        select: not_done,
+        visibility: Visibility::WhenAny,
     },
     figure("messages/op", |group| {
         decimals(group.cost(|cost| cost.messages), 2)
@@ -410,14 +422,14 @@ const COLUMNS: [Column; 18] = [
     Column {
         name: "outage",
         figure: true,
-        of: summary::outages,
-        shown: Shown::WhenAny,
+        select: summary::outages,
+        visibility: Visibility::WhenAny,
     },
     Column {
         name: RANK,
         figure: false,
-        of: place,
-        shown: Shown::Always,
+        select: rank_cell,
+        visibility: Visibility::Always,
     },
 ];
 
@@ -426,46 +438,46 @@ impl Column {
         if self.figure && !group.is_safe() {
             "–".into()
         } else {
-            (self.of)(group)
+            (self.select)(group)
         }
     }
 
     fn says_something(&self, groups: &[Group<'_>]) -> bool {
-        let mut texts = groups.iter().map(self.of);
-        match self.shown {
-            Shown::Always => true,
-            Shown::WhenAny => texts.any(|text| !text.is_empty()),
+        let mut texts = groups.iter().map(self.select);
+        match self.visibility {
+            Visibility::Always => true,
+            Visibility::WhenAny => texts.any(|text| !text.is_empty()),
         }
     }
 }
 
-fn time(group: &Group<'_>, share: f64, of: fn(&Latency) -> u64) -> String {
-    group.percentile(share, |run| Some(run.latency_us), of)
+fn time(group: &Group<'_>, share: f64, select: fn(&Latency) -> u64) -> String {
+    group.percentile(share, |run| Some(run.latency_us), select)
 }
 
 /// The median of reads or of writes; empty if the load has no reads.
-fn median_in_mix(group: &Group<'_>, of: fn(&Run) -> Option<Latency>) -> String {
+fn median_in_mix(group: &Group<'_>, select: fn(&Run) -> Option<Latency>) -> String {
     match group.has_reads() {
-        true => group.percentile(0.5, of, |latency| latency.p50),
+        true => group.percentile(0.5, select, |latency| latency.p50),
         false => String::new(),
     }
 }
 
 /// A group's rank, or why it has none.
-pub(super) fn place(group: &Group<'_>) -> String {
-    let place = match group.place() {
+pub(super) fn rank_cell(group: &Group<'_>) -> String {
+    let rank = match group.rank_label() {
         // Among runs that completed nothing, none is the first.
         Some(_) if group.goodput() == 0.0 => "no progress".into(),
-        Some(place) => place,
+        Some(rank) => rank,
         None if !group.is_valid() || !group.is_safe() => "invalid".into(),
         None if group.first().is_baseline() => "baseline".into(),
         None if group.ignores_reads => "writes only".into(),
         None => "of search".into(),
     };
     match (group.livelocks(), group.runs.len()) {
-        (0, _) => place,
-        (livelocks, runs) if livelocks == runs => format!("{place}, livelock"),
-        (livelocks, runs) => format!("{place}, livelock in {livelocks} of {runs} runs"),
+        (0, _) => rank,
+        (livelocks, runs) if livelocks == runs => format!("{rank}, livelock"),
+        (livelocks, runs) => format!("{rank}, livelock in {livelocks} of {runs} runs"),
     }
 }
 
@@ -475,7 +487,7 @@ pub(super) fn setting(run: &Run) -> String {
 }
 
 /// Like `setting`, but without the load, for tables that state it once for all rows.
-pub(super) fn place_of(run: &Run) -> String {
+pub(super) fn placement_of(run: &Run) -> String {
     format!("{} × {}", nodes(run), disk(run))
 }
 
@@ -491,15 +503,18 @@ pub(super) const fn disk(run: &Run) -> &'static str {
 }
 
 /// A run's title, plus the distinguishing load settings if other runs have the same title.
-pub(super) fn called(groups: &[Group<'_>], run: &Run) -> String {
+pub(super) fn distinct_title(groups: &[Group<'_>], run: &Run) -> String {
     let title = run.title();
     let runs = groups.iter().map(|group| group.first());
     // The shares of a searched rate are shown together.
     let same = runs.filter(|other| other.title() == title && other.share == run.share);
     let same: Vec<_> = same.collect();
-    let title = match same.iter().all(|other| place_of(other) == place_of(run)) {
+    let title = match same
+        .iter()
+        .all(|other| placement_of(other) == placement_of(run))
+    {
         true => title,
-        false => format!("{title}, {}", place_of(run)),
+        false => format!("{title}, {}", placement_of(run)),
     };
     let others: Vec<_> = same
         .iter()
@@ -516,21 +531,25 @@ pub(super) fn called(groups: &[Group<'_>], run: &Run) -> String {
 
 /// Names the valid or invalid runs with this reason. Uses the algorithm's name if all its runs have
 /// the reason, and the load's name if all its repetitions do.
-pub(super) fn concerned(groups: &[Group<'_>], is_valid: bool, reason: &str) -> Vec<String> {
-    let has = |run: &Run| run.verdict.valid == is_valid && has_reason(run, reason);
+pub(super) fn runs_with_reason(groups: &[Group<'_>], is_valid: bool, reason: &str) -> Vec<String> {
+    let matches = |run: &Run| run.verdict.valid == is_valid && has_reason(run, reason);
     // An invalid run shows the warning on its own line.
     let counts = |run: &Run| run.verdict.valid || !is_valid;
     let mut names = Vec::new();
     for group in groups {
-        for run in group.runs.iter().filter(|run| has(run)) {
+        for run in group.runs.iter().filter(|run| matches(run)) {
             let title = run.title();
             let mut same = groups.iter().flat_map(|group| &group.runs);
-            let name = if same.all(|run| has(run) || !counts(run) || run.title() != title) {
+            let name = if same.all(|run| matches(run) || !counts(run) || run.title() != title) {
                 title
-            } else if group.runs.iter().all(|run| has(run) || !counts(run)) {
-                called(groups, run)
+            } else if group.runs.iter().all(|run| matches(run) || !counts(run)) {
+                distinct_title(groups, run)
             } else {
-                format!("{}, repetition {}", called(groups, run), run.repetition)
+                format!(
+                    "{}, repetition {}",
+                    distinct_title(groups, run),
+                    run.repetition
+                )
             };
             if !names.contains(&name) {
                 names.push(name);
@@ -541,7 +560,10 @@ pub(super) fn concerned(groups: &[Group<'_>], is_valid: bool, reason: &str) -> V
 }
 
 fn has_reason(run: &Run, reason: &str) -> bool {
-    run.verdict.reasons.iter().any(|told| told == reason)
+    run.verdict
+        .reasons
+        .iter()
+        .any(|candidate| candidate == reason)
 }
 
 pub(super) fn load(run: &Run) -> String {
@@ -581,7 +603,7 @@ pub(super) fn work(run: &Run) -> String {
 fn keys(run: &Run) -> String {
     let mut text = String::new();
     if run.keys != Workload::default().keys {
-        text.push_str(&format!(", {}", counted(run.keys as f64, "key")));
+        text.push_str(&format!(", {}", count_with_noun(run.keys as f64, "key")));
     }
     if run.zipf > 0.0 {
         text.push_str(&format!(", zipf {}", run.zipf));
@@ -605,9 +627,9 @@ fn not_done(group: &Group<'_>) -> String {
         (group.count(|run| run.aborted), "aborted"),
         (group.count(|run| run.timeouts), "timed out"),
     ];
-    let some = parts.iter().filter(|(count, _)| !count.is_zero());
-    let text: Vec<_> = some
-        .map(|(count, what)| format!("{count} {what}"))
+    let nonzero = parts.iter().filter(|(count, _)| !count.is_zero());
+    let text: Vec<_> = nonzero
+        .map(|(count, label)| format!("{count} {label}"))
         .collect();
     text.join(", ")
 }
@@ -620,7 +642,7 @@ fn notes(groups: &[Group<'_>]) -> String {
             if run.verdict.valid {
                 warnings.insert(reason);
             } else {
-                let (name, repetition) = (called(groups, run), run.repetition);
+                let (name, repetition) = (distinct_title(groups, run), run.repetition);
                 text.push_str(&format!(
                     "invalid: {name}, repetition {repetition}: {reason}\n"
                 ));
@@ -632,11 +654,11 @@ fn notes(groups: &[Group<'_>]) -> String {
         // Baselines are measured differently.
         let is_for_all =
             runs.all(|run| !run.verdict.valid || run.is_baseline() || has_reason(run, warning));
-        let whose = match is_for_all {
+        let prefix = match is_for_all {
             true => String::new(),
-            false => format!("{}: ", concerned(groups, true, warning).join(", ")),
+            false => format!("{}: ", runs_with_reason(groups, true, warning).join(", ")),
         };
-        text.push_str(&format!("warning: {whose}{warning}\n"));
+        text.push_str(&format!("warning: {prefix}{warning}\n"));
     }
     text
 }

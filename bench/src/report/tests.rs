@@ -27,13 +27,13 @@ fn histogram() -> String {
         timeout: second,
     });
     for i in 1..=1_000 {
-        let (intended, ended) = (Duration::ZERO, Duration::from_micros(i));
+        let (intended, ended_at) = (Duration::ZERO, Duration::from_micros(i));
         let kind = Kind::Write;
         let outcome = Outcome::Done;
         recorder.record(&Sample {
             intended,
             started: intended,
-            ended,
+            ended: ended_at,
             kind,
             outcome,
         });
@@ -44,35 +44,35 @@ fn histogram() -> String {
 /// One valid run, its baseline, one that misses its rate, one that broke a safety property.
 fn report() -> Report {
     let mut report = sample();
-    let good = Run {
+    let valid = Run {
         histogram: histogram(),
         ..report.runs[0].clone()
     };
     let echo = Run {
         algorithm: "echo".into(),
         throughput_ops: 40_000.0,
-        ..good.clone()
+        ..valid.clone()
     };
-    let mut late = Run {
+    let mut starved = Run {
         histogram: histogram(),
         ..report.runs[1].clone()
     };
-    late.throughput_ops = 99_999.0;
-    let mut wrong = Run {
+    starved.throughput_ops = 99_999.0;
+    let mut unsafe_run = Run {
         algorithm: "paxos".into(),
         throughput_ops: 77_777.0,
-        ..good.clone()
+        ..valid.clone()
     };
     let detail = "a stale read <of key 1>".into();
-    wrong.check = Some(CheckReport {
+    unsafe_run.check = Some(CheckReport {
         kind: "linearizable".into(),
         operations: 9,
         ok: false,
         detail,
     });
-    wrong.verdict.valid = false;
-    wrong.verdict.reasons = vec!["not linearizable: a stale read <of key 1>".into()];
-    report.runs = vec![good, echo, late, wrong];
+    unsafe_run.verdict.valid = false;
+    unsafe_run.verdict.reasons = vec!["not linearizable: a stale read <of key 1>".into()];
+    report.runs = vec![valid, echo, starved, unsafe_run];
     report
 }
 
@@ -115,16 +115,16 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
         "it is no warning: {table}"
     );
     assert!(!old.to_text().contains("when idle"));
-    // It is compared only if both reports have it.
+    // Idle CPU usage is compared only if both reports include it.
     let idle = |old: &Report, new: &Report| {
         let comparison = compare::Diff::between(old, new);
         let mut differences = comparison.differences.into_iter();
         differences.find(|difference| difference.metric == "idle CPU")
     };
     assert!(idle(&old, &report).is_none());
-    let mut worse = report.clone();
-    worse.runs[0].idle_cores = Some(0.5);
-    assert!(idle(&report, &worse).is_some());
+    let mut degraded = report.clone();
+    degraded.runs[0].idle_cores = Some(0.5);
+    assert!(idle(&report, &degraded).is_some());
 }
 
 #[test]
@@ -153,16 +153,16 @@ fn invalid_load_is_named_among_several() {
     (other.clients, other.verdict.valid) = (8, false);
     other.verdict.reasons = vec!["starved: free clients".into()];
     report.runs.push(other);
-    let told = |report: &Report, name: &str| {
+    let mentions = |report: &Report, name: &str| {
         let line = format!("invalid: {name}, repetition 0: starved");
         report.to_text().contains(&line) && report.plain_html().contains(name)
     };
-    assert!(told(&report, "raft, 8 clients closed"));
+    assert!(mentions(&report, "raft, 8 clients closed"));
     report.runs[1].payload = 64;
-    let whole = "raft, 8 clients closed, 64 B, 25 % reads, zipf 0.5";
-    assert!(told(&report, whole));
+    let full_title = "raft, 8 clients closed, 64 B, 25 % reads, zipf 0.5";
+    assert!(mentions(&report, full_title));
     report.runs.remove(0);
-    assert!(told(&report, "raft"));
+    assert!(mentions(&report, "raft"));
 }
 
 #[test]
@@ -175,7 +175,10 @@ fn a_warning_names_its_runs_unless_it_is_for_all() {
             repetition,
             ..report.runs[0].clone()
         };
-        run.verdict.reasons = warnings.iter().map(|told| (*told).to_owned()).collect();
+        run.verdict.reasons = warnings
+            .iter()
+            .map(|warning| (*warning).to_owned())
+            .collect();
         run
     };
     let runs = vec![
@@ -189,20 +192,23 @@ fn a_warning_names_its_runs_unless_it_is_for_all() {
     let (table, page) = (report.to_text(), report.plain_html());
     assert!(table.contains("\nwarning: all\n"), "{table}");
     assert!(page.contains(">raft, paxos: all<"), "{page}");
-    for told in [
+    for warning in [
         "raft, 1 clients closed, repetition 0: one of raft",
         "raft, 1 clients closed: both of a load",
         "paxos: paxos alone",
     ] {
-        assert!(table.contains(&format!("\nwarning: {told}\n")), "{table}");
-        assert!(page.contains(&format!(">{told}<")), "{page}");
+        assert!(
+            table.contains(&format!("\nwarning: {warning}\n")),
+            "{table}"
+        );
+        assert!(page.contains(&format!(">{warning}<")), "{page}");
     }
 }
 
 #[test]
 fn the_page_shows_command_environment_faults_and_verdicts() {
     let page = report().plain_html();
-    for shown in [
+    for expected in [
         "cargo xtask cluster --algorithm raft",
         "0123456789ab-dirty",
         "kill leader",
@@ -210,7 +216,7 @@ fn the_page_shows_command_environment_faults_and_verdicts() {
         "rate: 0.0 operations a second",
         "a stale read &lt;of key 1&gt;",
     ] {
-        assert!(page.contains(shown), "{shown}");
+        assert!(page.contains(expected), "{expected}");
     }
 }
 
@@ -227,10 +233,8 @@ fn a_run_that_broke_a_safety_property_publishes_no_figures() {
 fn invalid_runs_and_baselines_are_shown_and_never_ranked() {
     let text = report().to_text();
     let line = |name: &str| {
-        let found = rows(&text).find(|line| line.contains(name));
-        found
-            .unwrap_or_else(|| panic!("{name} in {text}"))
-            .to_owned()
+        let row = rows(&text).find(|line| line.contains(name));
+        row.unwrap_or_else(|| panic!("{name} in {text}")).to_owned()
     };
     assert!(line(" raft ").contains("#1"), "{text}");
     for name in [" echo ", " twophase ", " paxos "] {
@@ -248,12 +252,16 @@ fn invalid_runs_and_baselines_are_shown_and_never_ranked() {
 fn repetitions_are_one_row_with_an_interval() {
     let mut report = report();
     let run = report.runs[0].clone();
-    let again = |repetition, throughput_ops| Run {
+    let repeat_run = |repetition, throughput_ops| Run {
         repetition,
         throughput_ops,
         ..run.clone()
     };
-    report.runs = vec![again(0, 9_000.0), again(1, 10_000.0), again(2, 11_000.0)];
+    report.runs = vec![
+        repeat_run(0, 9_000.0),
+        repeat_run(1, 10_000.0),
+        repeat_run(2, 11_000.0),
+    ];
     let text = report.to_text();
     assert_eq!(
         rows(&text).filter(|row| row.contains(" raft ")).count(),
@@ -284,17 +292,17 @@ fn stalled() -> Report {
 #[test]
 fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
     let report = stalled();
-    let said = "p99 counted from the intended start is 812.00 ms, from the sending 2.90 ms: 280 times, 2.4 \
+    let expected = "p99 counted from the intended start is 812.00 ms, from the sending 2.90 ms: 280 times, 2.4 \
                 orders of magnitude";
     let text = report.to_text();
     assert!(
         text.contains("service p99") && text.contains("2.90 ms"),
         "{text}"
     );
-    assert!(text.contains(said), "{text}");
+    assert!(text.contains(expected), "{text}");
     let page = report.plain_html();
     assert!(
-        page.contains(said) && page.contains("the sending"),
+        page.contains(expected) && page.contains("the sending"),
         "{page}"
     );
     // In a closed loop both times are the same, so there is no sentence.
@@ -307,8 +315,8 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
 #[test]
 fn outage_is_reported_by_phase() {
     let report = stalled();
-    let said = "kill leader (node 1) at 3.00 s: detect 251 ms, elect 10 ms, first commit 151 ms (known to 6 ms)";
-    assert!(report.to_text().contains(said));
+    let expected = "kill leader (node 1) at 3.00 s: detect 251 ms, elect 10 ms, first commit 151 ms (known to 6 ms)";
+    assert!(report.to_text().contains(expected));
     let page = report.plain_html();
     for cell in [
         "\"outage\">412 ms</td>",
@@ -325,7 +333,7 @@ fn outage_is_reported_by_phase() {
 fn outages_and_failures_are_those_of_all_repetitions() {
     let mut report = stalled();
     let run = report.runs[0].clone();
-    let again = |repetition, outage_ms, timeouts| {
+    let repeat_run = |repetition, outage_ms, timeouts| {
         let mut run = Run {
             repetition,
             timeouts,
@@ -334,11 +342,11 @@ fn outages_and_failures_are_those_of_all_repetitions() {
         run.faults[0].outage_ms = outage_ms;
         run
     };
-    let slow = again(0, Some(900.0), 700);
+    let slow = repeat_run(0, Some(900.0), 700);
     report.runs = vec![
         slow.clone(),
-        again(1, Some(300.0), 20),
-        again(2, Some(310.0), 30),
+        repeat_run(1, Some(300.0), 20),
+        repeat_run(2, Some(310.0), 30),
     ];
     let text = report.to_text();
     assert!(
@@ -346,7 +354,7 @@ fn outages_and_failures_are_those_of_all_repetitions() {
         "{text}"
     );
     assert!(text.contains(" 30 timed out"), "{text}");
-    report.runs = vec![slow, again(1, None, 20), again(2, None, 30)];
+    report.runs = vec![slow, repeat_run(1, None, 20), repeat_run(2, None, 30)];
     let text = report.to_text();
     assert!(text.contains("> 5000 ms"), "{text}");
 }
@@ -363,14 +371,14 @@ fn unfinished_outage_has_its_observed_length() {
     assert!(report.plain_html().contains("&gt; 5000 ms"));
 }
 
-/// Its target was down already, or the run was over.
+/// A fault is not injected if its target is already down or the run has ended.
 #[test]
 fn fault_that_was_not_injected_has_no_outage() {
-    for why in [model::FaultReport::NO_TARGET, model::FaultReport::TOO_LATE] {
+    for reason in [model::FaultReport::NO_TARGET, model::FaultReport::TOO_LATE] {
         let mut report = stalled();
         let fault = &mut report.runs[0].faults[0];
         (fault.outage_ms, fault.recovery) = (None, None);
-        fault.detail = Some(format!("it was never injected: {why}"));
+        fault.detail = Some(format!("it was never injected: {reason}"));
         // Older releases wrote only this text.
         let report: Report = serde_json::from_str(&report.to_json()).unwrap();
         let (text, page) = (report.to_text(), report.plain_html());
@@ -433,11 +441,11 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     report.searches = vec![search("paxos", 5_000.0), search("raft", 10_000.0)];
     let text = report.to_text();
     assert!(text.contains("ops/s with p99 within 10.00 ms"), "{text}");
-    let place = |what: &str| {
-        text.rfind(what)
-            .unwrap_or_else(|| panic!("{what} in {text}"))
+    let position_of = |needle: &str| {
+        text.rfind(needle)
+            .unwrap_or_else(|| panic!("{needle} in {text}"))
     };
-    assert!(place(" raft ") < place(" paxos "), "{text}");
+    assert!(position_of(" raft ") < position_of(" paxos "), "{text}");
     assert!(
         text.contains("\nraft: 20 000 /s did not hold: p99 is 70000 µs\n"),
         "{text}"
@@ -453,7 +461,7 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
     let mut report = report();
     let mut run = report.runs[0].clone();
     run.faults.truncate(1);
-    let at = |algorithm: &str, at_s| {
+    let run_with_fault = |algorithm: &str, at_s| {
         let mut run = Run {
             algorithm: algorithm.into(),
             ..run.clone()
@@ -461,7 +469,11 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
         run.faults[0].at_s = at_s;
         run
     };
-    report.runs = vec![at("raft", 3.04), at("paxos", 3.06), at("twophase", 5.0)];
+    report.runs = vec![
+        run_with_fault("raft", 3.04),
+        run_with_fault("paxos", 3.06),
+        run_with_fault("twophase", 5.0),
+    ];
     report.runs[1].throughput_ops /= 2.0;
     let ranks = |report: &Report| {
         let text = report.to_text();
@@ -469,7 +481,7 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
     };
     assert_eq!(ranks(&report), [2, 1]);
     // The fault waited for the previous one, from which this algorithm recovered more slowly.
-    report.runs = vec![at("raft", 3.0), at("paxos", 3.7)];
+    report.runs = vec![run_with_fault("raft", 3.0), run_with_fault("paxos", 3.7)];
     report.runs[1].throughput_ops /= 2.0;
     assert_eq!(ranks(&report), [2, 0], "an old report does not say so");
     for run in &mut report.runs {
@@ -489,17 +501,17 @@ fn every_kind_of_invalid_run_is_marked_and_explained_and_the_next_one_leads() {
     ];
     for reason in reasons {
         let mut report = report();
-        let good = report.runs[0].clone();
+        let valid = report.runs[0].clone();
         let mut bad = Run {
             algorithm: "paxos".into(),
             throughput_ops: 99_999.0,
-            ..good.clone()
+            ..valid.clone()
         };
         bad.verdict = model::Verdict {
             valid: false,
             reasons: vec![reason.into()],
         };
-        report.runs = vec![bad, good];
+        report.runs = vec![bad, valid];
         let text = report.to_text();
         let row = |name: &str| {
             rows(&text)
@@ -525,7 +537,7 @@ fn a_preview_has_figures_only_where_something_was_measured() {
         "{}",
         runs[0].preview()
     );
-    let mut nothing = runs[0].clone();
-    nothing.operations = 0;
-    assert_eq!(nothing.preview(), "raft: no operation completed");
+    let mut empty_run = runs[0].clone();
+    empty_run.operations = 0;
+    assert_eq!(empty_run.preview(), "raft: no operation completed");
 }

@@ -103,9 +103,9 @@ async fn one_batch_is_in_flight<A: Runnable>() {
         nodes.push(runtime::start(parts).unwrap());
     }
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let leads = |node: &Running<A>| node.status().leader == Some(node.node());
-    let place = nodes.iter().position(leads).unwrap();
-    let (leader, disk) = (&nodes[place], disks.remove(place));
+    let is_leader = |node: &Running<A>| node.status().leader == Some(node.node());
+    let leader_index = nodes.iter().position(is_leader).unwrap();
+    let (leader, disk) = (&nodes[leader_index], disks.remove(leader_index));
 
     disks.iter().chain([&disk]).for_each(PausedDisk::pause);
     let mut replies = open_sessions(leader, &[1, 2, 3], 0).await;

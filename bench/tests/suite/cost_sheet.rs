@@ -16,12 +16,16 @@ fn readme_shows_the_cost_sheet_as_it_is_counted() {
     let readme = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
     let text = fs::read_to_string(readme).unwrap();
     let (before, rest) = text.split_once(BEGIN).expect("it has its place");
-    let (shown, after) = rest.split_once(END).expect("its place has an end");
+    let (published, after) = rest.split_once(END).expect("its place has an end");
     let sheet = bench::cost::markdown::<Shipped>().unwrap();
     if env::var_os("UPDATE_EXPECT").is_some() {
         fs::write(readme, format!("{before}{BEGIN}\n{sheet}\n{END}{after}")).unwrap();
     } else {
-        assert_eq!(shown.trim(), sheet.trim(), "UPDATE_EXPECT=1 rewrites it");
+        assert_eq!(
+            published.trim(),
+            sheet.trim(),
+            "UPDATE_EXPECT=1 rewrites it"
+        );
     }
 }
 
@@ -31,8 +35,15 @@ fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only()
     let rows = shards::rows().unwrap();
     println!("{}", shards::render(&rows));
     let costs = rows.iter().map(|row| row.cost);
-    let costs = costs.map(|it| (it.delays, it.sequential_writes, it.messages, it.writes));
-    let counted = [
+    let costs = costs.map(|cost| {
+        (
+            cost.delays,
+            cost.sequential_writes,
+            cost.messages,
+            cost.writes,
+        )
+    });
+    let expected = [
         (2, 1, 6, 3),
         (2, 1, 9, 3),
         (6, 2, 37, 15),
@@ -41,7 +52,7 @@ fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only()
         (2, 0, 4, 0),
         (8, 0, 20, 0),
     ];
-    assert_eq!(costs.collect::<Vec<_>>(), counted);
+    assert_eq!(costs.collect::<Vec<_>>(), expected);
     let election = *raft::Options::default().election_timeout.end();
     for row in &rows[..4] {
         let is_short = matches!(row.outage, Some(Outage::Ends { median, .. }) if median < election);

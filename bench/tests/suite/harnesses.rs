@@ -13,8 +13,8 @@ use consensus_core::{Contract, runtime::Runnable};
 /// In the steady state no command waits for a timer, so the time in memory is work.
 #[test]
 fn in_memory_every_node_decides_without_a_timer() {
-    struct Each;
-    impl Visitor for Each {
+    struct CheckEach;
+    impl Visitor for CheckEach {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             for nodes in [1, 3, 5, 7] {
                 let mut cluster = InMemory::<A, L>::new(nodes, &A::Options::default()).unwrap();
@@ -33,13 +33,13 @@ fn in_memory_every_node_decides_without_a_timer() {
             }
         }
     }
-    algorithms::each(&mut Each);
+    algorithms::each(&mut CheckEach);
 }
 
 #[test]
 fn in_process_every_client_gets_a_response() {
-    struct Each;
-    impl Visitor for Each {
+    struct CheckEach;
+    impl Visitor for CheckEach {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             for clients in [1, 64] {
                 let mut cluster = InProcess::<A>::new(3, clients, &A::Options::default()).unwrap();
@@ -48,28 +48,28 @@ fn in_process_every_client_gets_a_response() {
             }
         }
     }
-    algorithms::each(&mut Each);
+    algorithms::each(&mut CheckEach);
 }
 
 #[test]
 fn on_real_endpoints_and_disks_a_client_gets_a_response() {
-    struct Each;
-    impl Visitor for Each {
+    struct CheckEach;
+    impl Visitor for CheckEach {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let parent = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
             let mut cluster = Quic::<A>::new(parent).unwrap();
             assert!(cluster.run(5) > std::time::Duration::ZERO);
         }
     }
-    algorithms::each(&mut Each);
+    algorithms::each(&mut CheckEach);
 }
 
 /// The delays of the literature: two round trips for a single decree, one under a leader; one phase of votes
 /// in two-phase commit, and pre-commits in addition in three-phase commit.
 #[test]
 fn in_virtual_time_a_commit_takes_the_delays_of_its_paper() {
-    struct Each;
-    impl Visitor for Each {
+    struct CheckEach;
+    impl Visitor for CheckEach {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let delays = match A::CONTRACT {
                 Contract::Register => 4,
@@ -79,11 +79,16 @@ fn in_virtual_time_a_commit_takes_the_delays_of_its_paper() {
             for nodes in [3, 5, 7] {
                 let mut cluster = VirtualTime::<A, L>::new(nodes, &A::Options::default()).unwrap();
                 for _ in 0..5 {
-                    let took = cluster.decide().unwrap();
-                    assert_eq!(took.as_micros(), delays * 1_000, "{} of {nodes}", A::NAME);
+                    let elapsed = cluster.decide().unwrap();
+                    assert_eq!(
+                        elapsed.as_micros(),
+                        delays * 1_000,
+                        "{} of {nodes}",
+                        A::NAME
+                    );
                 }
             }
         }
     }
-    algorithms::each(&mut Each);
+    algorithms::each(&mut CheckEach);
 }

@@ -46,33 +46,43 @@ fn operation(client: u32, sequence: u64) -> Operation {
 }
 
 /// Tries the nodes in turn, or the leader that one of them names, until a node accepts the call.
-async fn ask(nodes: &[Handle], at: &mut usize, client: u32, sequence: u64, body: Bytes) -> Answer {
+async fn call_until_final(
+    nodes: &[Handle],
+    node_index: &mut usize,
+    client: u32,
+    sequence: u64,
+    body: Bytes,
+) -> Answer {
     loop {
         let id = ClientId(u128::from(client) + 1);
-        let answer = nodes[*at].call(id, Sequence(sequence), body.clone()).await;
-        match answer {
+        let response = nodes[*node_index]
+            .call(id, Sequence(sequence), body.clone())
+            .await;
+        match response {
             Answer::Refused(Refusal::NotLeader(Some(NodeId(leader)))) => {
-                *at = usize::from(leader) - 1;
+                *node_index = usize::from(leader) - 1;
             }
             Answer::Refused(Refusal::NotLeader(None) | Refusal::Busy) => {
-                *at = (*at + 1) % nodes.len();
+                *node_index = (*node_index + 1) % nodes.len();
             }
-            answer => return answer,
+            response => return response,
         }
-        // As a client on a network would: in a paused runtime this takes virtual time only.
+        // Back off like a real client. In a paused runtime this takes only virtual time.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 async fn run(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
-    let mut at = client as usize % nodes.len();
-    while ask(&nodes, &mut at, client, 0, Bytes::new()).await == Answer::Unknown {}
+    let mut node_index = client as usize % nodes.len();
+    while call_until_final(&nodes, &mut node_index, client, 0, Bytes::new()).await
+        == Answer::Unknown
+    {}
     for sequence in 1..=OPERATIONS {
         let operation = operation(client, sequence);
         let body = kv::encode(&operation);
         let pending = recorder.tick(|history, now| history.invoke(client, now, operation));
-        let answer = ask(&nodes, &mut at, client, sequence, body).await;
-        recorder.tick(|history, now| match answer {
+        let response = call_until_final(&nodes, &mut node_index, client, sequence, body).await;
+        recorder.tick(|history, now| match response {
             Answer::Done(outcome) => {
                 history.answer(pending, now, Wire::decode(outcome).unwrap());
             }

@@ -18,8 +18,8 @@ const CUTOFF: u64 = 250;
 fn three_proposers_in_step_never_decide() {
     let starts = [Duration::ZERO, D * 4 / 3, D * 8 / 3];
     for nodes in [5, 7, 9] {
-        let (at, ballots) = staged(nodes, &starts, D * 2_000).unwrap();
-        assert_eq!(at, None, "{nodes} nodes");
+        let (decided_at, ballots) = staged(nodes, &starts, D * 2_000).unwrap();
+        assert_eq!(decided_at, None, "{nodes} nodes");
         // Each of the three begins a ballot every four delays.
         assert!(ballots >= 3 * 2_000 / 4, "{nodes} nodes, {ballots} ballots");
     }
@@ -29,8 +29,8 @@ fn three_proposers_in_step_never_decide() {
 #[test]
 fn two_proposers_a_delay_and_a_half_apart_decide_after_five_and_a_half() {
     for nodes in [3, 5, 7, 9] {
-        let (at, _) = staged(nodes, &[Duration::ZERO, D * 3 / 2], D * 2_000).unwrap();
-        assert_eq!(at, Some(D * 11 / 2), "{nodes} nodes");
+        let (decided_at, _) = staged(nodes, &[Duration::ZERO, D * 3 / 2], D * 2_000).unwrap();
+        assert_eq!(decided_at, Some(D * 11 / 2), "{nodes} nodes");
     }
 }
 

@@ -93,20 +93,20 @@ impl<C: Completion> Disk for Segments<C> {
 }
 
 /// Stores snapshots immediately, and counts them.
-struct Keeper {
+struct CountingStore {
     reports: SnapshotReports,
-    kept: Mutex<usize>,
-    /// The size that it reports for them.
+    saved: Mutex<usize>,
+    /// The size that is reported for each snapshot.
     size: u64,
 }
 
-impl SnapshotKeeper for Keeper {
+impl SnapshotKeeper for CountingStore {
     fn keep(&self, manifest: Manifest, chunks: Chunks) {
         chunks.for_each(drop);
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) += 1;
         let size = self.size;
-        let kept = Manifest { size, ..manifest };
-        self.reports.tell(SnapshotReport::Kept(kept));
+        let saved = Manifest { size, ..manifest };
+        self.reports.tell(SnapshotReport::Kept(saved));
     }
     fn send(&self, _: NodeId, _: Epoch, _: Manifest) {}
     fn open(&self, _: &Manifest) -> Result<Chunks, String> {
@@ -119,15 +119,20 @@ impl SnapshotKeeper for Keeper {
 #[derive(Debug)]
 struct Outcome {
     /// The most segments at a time.
-    most: usize,
+    max_segments: usize,
     /// All that were written.
     written: usize,
     snapshots: usize,
 }
 
-/// Runs a single-node group for `minutes`. Its only client writes `each_second` short values per
+/// Runs a single-node group for `minutes`. Its only client writes `writes_per_second` short values per
 /// second, one at a time.
-async fn live<A>(minutes: u64, each_second: u32, state: u64, snapshot_bytes: usize) -> Outcome
+async fn run_for<A>(
+    minutes: u64,
+    writes_per_second: u32,
+    state: u64,
+    snapshot_bytes: usize,
+) -> Outcome
 where
     A: Runnable + Algorithm<Request = Request, Event = Event>,
     A::Options: Default,
@@ -144,9 +149,9 @@ where
         ..Limits::default()
     };
     let service = LogService::new(parts.node, KeyValue::default(), limits);
-    let keeper = Arc::new(Keeper {
+    let keeper = Arc::new(CountingStore {
         reports: SnapshotReports::default(),
-        kept: Mutex::default(),
+        saved: Mutex::default(),
         size: state,
     });
     let snapshots = Snapshots {
@@ -160,26 +165,26 @@ where
         &Default::default(),
     )
     .expect("it starts");
-    let (mut most, mut sequence) = (0, 0);
+    let (mut max_length, mut sequence) = (0, 0);
     for _ in 0..minutes * 60 {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        for _ in 0..each_second {
+        for _ in 0..writes_per_second {
             let body = match sequence {
                 0 => Bytes::new(),
                 _ => kv::put(b"key", b"value"),
             };
-            let answer = node.handle().call(ClientId(1), Sequence(sequence), body);
-            if matches!(answer.await, Answer::Done(_)) {
+            let response = node.handle().call(ClientId(1), Sequence(sequence), body);
+            if matches!(response.await, Answer::Done(_)) {
                 sequence += 1;
             }
         }
-        most = most.max(log.lock().0.len());
+        max_length = max_length.max(log.lock().0.len());
     }
-    assert!(sequence + 100 > minutes * 60 * u64::from(each_second));
+    assert!(sequence + 100 > minutes * 60 * u64::from(writes_per_second));
     node.shutdown().await.expect("it stops in order");
-    let snapshots = *keeper.kept.lock().unwrap_or_else(PoisonError::into_inner);
+    let snapshots = *keeper.saved.lock().unwrap_or_else(PoisonError::into_inner);
     Outcome {
-        most,
+        max_segments: max_length,
         written: log.lock().1,
         snapshots,
     }
@@ -188,31 +193,37 @@ where
 /// An idle leader writes a record now and then, to notice a disk that hangs.
 #[tokio::test(start_paused = true)]
 async fn an_idle_leader_does_not_fill_its_disk() {
-    let idle = live::<Raft>(60, 0, 1 << 10, 1 << 30).await;
-    assert!(idle.written > 40 && idle.most <= LIMIT + 2, "{idle:?}");
+    let idle = run_for::<Raft>(60, 0, 1 << 10, 1 << 30).await;
+    assert!(
+        idle.written > 40 && idle.max_segments <= LIMIT + 2,
+        "{idle:?}"
+    );
     assert!(idle.snapshots <= 2, "nothing is new: {idle:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn short_commands_do_not_fill_the_disk_before_the_next_snapshot() {
-    let raft = live::<Raft>(20, 10, 1 << 10, 1 << 30).await;
-    let multipaxos = live::<MultiPaxos>(20, 10, 1 << 10, 1 << 30).await;
-    for lived in [raft, multipaxos] {
-        assert!(lived.written > 100 && lived.most <= LIMIT + 4, "{lived:?}");
+    let raft = run_for::<Raft>(20, 10, 1 << 10, 1 << 30).await;
+    let multipaxos = run_for::<MultiPaxos>(20, 10, 1 << 10, 1 << 30).await;
+    for stats in [raft, multipaxos] {
+        assert!(
+            stats.written > 100 && stats.max_segments <= LIMIT + 4,
+            "{stats:?}"
+        );
     }
 }
 
-/// Otherwise it would be written again for every few segments.
+/// Otherwise the whole state would be rewritten every few segments.
 #[tokio::test(start_paused = true)]
 async fn a_state_larger_than_the_log_is_not_written_to_shorten_it() {
     let large = (20 * SECTORS * SECTOR) as u64;
-    let lived = live::<Raft>(20, 10, large, 1 << 30).await;
-    assert!((15..30).contains(&lived.most), "{lived:?}");
-    assert!(lived.snapshots <= lived.written / 15, "{lived:?}");
+    let stats = run_for::<Raft>(20, 10, large, 1 << 30).await;
+    assert!((15..30).contains(&stats.max_segments), "{stats:?}");
+    assert!(stats.snapshots <= stats.written / 15, "{stats:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn no_snapshot_is_taken_where_none_is_wanted() {
-    let lived = live::<Raft>(20, 10, 1 << 10, 0).await;
-    assert_eq!(lived.snapshots, 0, "{lived:?}");
+    let stats = run_for::<Raft>(20, 10, 1 << 10, 0).await;
+    assert_eq!(stats.snapshots, 0, "{stats:?}");
 }

@@ -30,33 +30,33 @@ fn handles<A: Runnable>(nodes: &[Running<A>]) -> Vec<Handle> {
 }
 
 /// Retries until the response is final.
-async fn ask(nodes: &[Handle], client: &mut Client) -> Answer {
+async fn call_until_final(nodes: &[Handle], client: &mut Client) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
-        let asked = node.call(client.id(), client.sequence(), client.body());
-        match asked.await {
+        let call = node.call(client.id(), client.sequence(), client.body());
+        match call.await {
             Answer::Refused(refusal) if client.retries(refusal) => sleep(ms(5)).await,
-            answer => return answer,
+            response => return response,
         }
     }
 }
 
-/// Does `operations` operations, one after the other, after opening the session. Returns how long each took.
+/// Opens a session and executes `operations` operations sequentially. Returns their latencies.
 async fn serve<A: Runnable>(nodes: &[Running<A>], operations: usize) -> Vec<Duration> {
     let mut client = Client::new(A::CONTRACT, 1, nodes.len() as u16, 64);
     let handles = handles(nodes);
-    ask(&handles, &mut client).await;
-    let mut took = Vec::new();
-    while took.len() < operations {
+    call_until_final(&handles, &mut client).await;
+    let mut latencies = Vec::new();
+    while latencies.len() < operations {
         client.advance();
-        let began = Instant::now();
-        let answer = ask(&handles, &mut client).await;
+        let started_at = Instant::now();
+        let response = call_until_final(&handles, &mut client).await;
         // An atomic commitment may abort while the nodes are still connecting.
-        if client.outcome(&answer) == Outcome::Done {
-            took.push(began.elapsed());
+        if client.outcome(&response) == Outcome::Done {
+            latencies.push(started_at.elapsed());
         }
     }
-    took
+    latencies
 }
 
 async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
@@ -68,9 +68,9 @@ async fn serves_on_links_of_any_length<A: Runnable>(round_trips: u32) {
                 distant_cluster::<A>(count, &protocol, &Options::default(), &distances).unwrap();
             let served = timeout(Duration::from_secs(20), serve(&nodes, 10)).await;
             let served = served.unwrap_or_else(|_| panic!("{}: {one_way:?} one way", A::NAME));
-            let most = 2 * one_way * round_trips + ms(5);
+            let max_latency = 2 * one_way * round_trips + ms(5);
             assert!(
-                served.iter().all(|took| *took <= most),
+                served.iter().all(|took| *took <= max_latency),
                 "{} at {one_way:?} one way: {served:?}",
                 A::NAME
             );
@@ -160,7 +160,8 @@ impl<M: Wire + Send + 'static> Transport<M> for NearPeers<M> {
     }
 }
 
-/// Its heartbeats wait for the disk. Rounds that are shorter than a sync would never find a quorum connected.
+/// Multi-Paxos heartbeats wait for the disk. Rounds that are shorter than a sync would never find a
+/// quorum connected.
 #[tokio::test(start_paused = true)]
 async fn multipaxos_serves_where_every_sync_takes_long() {
     let options = Options {
@@ -169,25 +170,28 @@ async fn multipaxos_serves_where_every_sync_takes_long() {
     };
     let protocol = multipaxos::Options::default();
     let parts = parts::<multipaxos::MultiPaxos>(3, &protocol, &options);
-    let nodes = parts.into_iter().map(|near| {
-        let others = near.members.iter().filter(|node| *node != near.node);
+    let nodes = parts.into_iter().map(|node_parts| {
+        let others = node_parts
+            .members
+            .iter()
+            .filter(|node| *node != node_parts.node);
         let transport = NearPeers {
             others: others.collect(),
-            peers: near.transport,
+            peers: node_parts.transport,
         };
-        let disk = SlowDisk::new(near.reports.completion(), ms(200));
+        let disk = SlowDisk::new(node_parts.reports.completion(), ms(200));
         let node = start::<multipaxos::MultiPaxos, _>(NodeParts {
             transport,
             disk: Box::new(disk),
-            node: near.node,
-            boot: near.boot,
-            members: near.members,
-            protocol: near.protocol,
-            options: near.options,
-            recovered: near.recovered,
-            durable: near.durable,
-            reports: near.reports,
-            inbox: near.inbox,
+            node: node_parts.node,
+            boot: node_parts.boot,
+            members: node_parts.members,
+            protocol: node_parts.protocol,
+            options: node_parts.options,
+            recovered: node_parts.recovered,
+            durable: node_parts.durable,
+            reports: node_parts.reports,
+            inbox: node_parts.inbox,
         });
         node.unwrap()
     });
@@ -200,13 +204,13 @@ async fn multipaxos_serves_where_every_sync_takes_long() {
 async fn leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
     let agreed = async {
         loop {
-            let seen: Vec<_> = nodes.iter().map(|node| node.status()).collect();
-            let epochs = seen
+            let statuses: Vec<_> = nodes.iter().map(|node| node.status()).collect();
+            let epochs = statuses
                 .iter()
                 .map(|status| status.log.as_ref().map(|log| log.epoch));
             let epochs: Vec<_> = epochs.collect();
-            if let (Some(leader), Some(epoch)) = (seen[0].leader, epochs[0])
-                && seen.iter().all(|status| status.leader == Some(leader))
+            if let (Some(leader), Some(epoch)) = (statuses[0].leader, epochs[0])
+                && statuses.iter().all(|status| status.leader == Some(leader))
                 && epochs.iter().all(|other| *other == Some(epoch))
             {
                 return (leader, epoch.round());
@@ -239,11 +243,11 @@ async fn stays_calm<A: Runnable>(distances: &Distances, count: u16) {
 /// timeouts by different factors.
 #[tokio::test(start_paused = true)]
 async fn nodes_at_different_distances_keep_one_leader() {
-    let far = Distances::new(ms(300));
-    far.set(NodeId(1), NodeId(2), Some(ms(1)));
+    let long_links = Distances::new(ms(300));
+    long_links.set(NodeId(1), NodeId(2), Some(ms(1)));
     let detour = Distances::new(ms(1));
     detour.set(NodeId(1), NodeId(3), Some(ms(300)));
-    for distances in [far, detour] {
+    for distances in [long_links, detour] {
         stays_calm::<raft::Raft>(&distances, 3).await;
         stays_calm::<multipaxos::MultiPaxos>(&distances, 3).await;
     }
@@ -288,7 +292,7 @@ async fn a_distant_learner_becomes_a_voter() {
             match handles[usize::from(leader.0) - 1].manage(promotion).await {
                 Answer::Done(_) => return,
                 Answer::Refused(_) => sleep(ms(100)).await,
-                answer => panic!("{answer:?}"),
+                response => panic!("{response:?}"),
             }
         }
     };
@@ -296,15 +300,15 @@ async fn a_distant_learner_becomes_a_voter() {
     assert!(promoted.is_ok(), "it counts as too far behind");
 }
 
-/// The distance between all nodes grows from one moment to the next, and becomes short again.
+/// The round-trip time between all nodes rises abruptly, and then falls again.
 async fn follows_a_change<A: Runnable>() {
     let distances = Distances::new(ms(1));
     let protocol = A::Options::default();
     let nodes = distant_cluster::<A>(3, &protocol, &Options::default(), &distances).unwrap();
     serve(&nodes, 3).await;
-    let ways = [(1, 2), (1, 3), (2, 3)];
+    let links = [(1, 2), (1, 3), (2, 3)];
     for one_way in [300, 1, 300, 1].map(ms) {
-        for (a, b) in ways {
+        for (a, b) in links {
             distances.set(NodeId(a), NodeId(b), Some(one_way));
         }
         let served = timeout(Duration::from_secs(15), serve(&nodes, 3)).await;
@@ -323,24 +327,24 @@ async fn a_sudden_change_of_the_links_ends_in_one_election() {
 }
 
 /// On short links a dead leader is replaced within the timeouts that are configured.
-async fn is_replaced<A: Runnable>(within: Duration) {
+async fn is_replaced<A: Runnable>(timeout: Duration) {
     let distances = Distances::new(ms(1));
     let protocol = A::Options::default();
     let mut nodes = distant_cluster::<A>(3, &protocol, &Options::default(), &distances).unwrap();
     serve(&nodes, 3).await;
     let all: Vec<_> = nodes.iter().collect();
     let dead = leader(&all).await.0;
-    let at = nodes.iter().position(|node| node.node() == dead).unwrap();
-    drop(nodes.remove(at));
-    let (began, left) = (Instant::now(), [&nodes[0], &nodes[1]]);
-    while left
+    let index = nodes.iter().position(|node| node.node() == dead).unwrap();
+    drop(nodes.remove(index));
+    let (started_at, survivors) = (Instant::now(), [&nodes[0], &nodes[1]]);
+    while survivors
         .iter()
         .all(|node| node.status().leader != Some(node.node()))
     {
         sleep(ms(1)).await;
     }
-    let took = began.elapsed();
-    assert!(took <= within, "{}: {took:?}", A::NAME);
+    let elapsed = started_at.elapsed();
+    assert!(elapsed <= timeout, "{}: {elapsed:?}", A::NAME);
 }
 
 #[tokio::test(start_paused = true)]
@@ -366,13 +370,13 @@ async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
     sleep(Duration::from_secs(3)).await;
     while leader(&all).await.0 != NodeId(1) {
         let now = usize::from(leader(&all).await.0.0) - 1;
-        let handed = handles[now].manage(Manage::Transfer(Some(NodeId(1))));
-        let _ = timeout(Duration::from_secs(10), handed).await;
+        let transfer = handles[now].manage(Manage::Transfer(Some(NodeId(1))));
+        let _ = timeout(Duration::from_secs(10), transfer).await;
         sleep(ms(100)).await;
     }
     let call = |node: usize, client, sequence, body| {
-        let asked = handles[node].call(ClientId(client), Sequence(sequence), body);
-        timeout(Duration::from_secs(1), asked)
+        let pending_call = handles[node].call(ClientId(client), Sequence(sequence), body);
+        timeout(Duration::from_secs(1), pending_call)
     };
     call(0, 1, 0, bytes::Bytes::new()).await.unwrap();
     assert!(matches!(
@@ -389,14 +393,14 @@ async fn no_read_is_stale<A: Runnable>(protocol: &A::Options) {
     for other in 2..=5 {
         distances.set(NodeId(1), NodeId(other), None);
     }
-    let near = [all[1], all[2], all[3]];
-    while near
+    let near_nodes = [all[1], all[2], all[3]];
+    while near_nodes
         .iter()
         .all(|node| node.status().leader != Some(node.node()))
     {
         sleep(ms(1)).await;
     }
-    let new = near
+    let new = near_nodes
         .iter()
         .position(|node| node.status().leader == Some(node.node()));
     let new = new.unwrap() + 1;

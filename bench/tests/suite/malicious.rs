@@ -27,13 +27,13 @@ use std::{
 
 const STEPS: usize = 4000;
 const STATES: usize = 150;
-/// Messages of one kind.
+/// The number of messages that are recorded per kind.
 const SAMPLES: usize = 6;
 /// Forged messages for each algorithm.
 const FORGED: usize = 30_000;
 /// A Raft follower stops with this panic when its leader replaces a committed entry. To accept the entry
 /// would be worse, and a correct leader never does this.
-const STOPS: &str = "leader completeness: ";
+const EXPECTED_PANIC: &str = "leader completeness: ";
 
 struct Node<A: Algorithm> {
     id: NodeId,
@@ -45,12 +45,12 @@ struct Node<A: Algorithm> {
     timers: Vec<(A::Timer, Duration)>,
 }
 
-struct Out<A: Algorithm> {
+struct Outputs<A: Algorithm> {
     messages: Vec<(NodeId, A::Message)>,
     events: Vec<A::Event>,
 }
 
-impl<A: Algorithm> Outlet<A::Message, A::Event> for Out<A> {
+impl<A: Algorithm> Outlet<A::Message, A::Event> for Outputs<A> {
     fn message(&mut self, to: NodeId, message: A::Message) {
         self.messages.push((to, message));
     }
@@ -73,8 +73,8 @@ impl<A: Algorithm> Node<A> {
         }
     }
 
-    fn batch(&mut self, now: Time, input: Option<Input<A>>) -> Out<A> {
-        let mut out = Out {
+    fn batch(&mut self, now: Time, input: Option<Input<A>>) -> Outputs<A> {
+        let mut out = Outputs {
             messages: Vec::new(),
             events: Vec::new(),
         };
@@ -91,7 +91,7 @@ impl<A: Algorithm> Node<A> {
             (self.durable, self.last) = (Some(last), last);
         }
         for (timer, after) in self.effects.take_timers() {
-            self.timers.retain(|(known, _)| *known != timer);
+            self.timers.retain(|(pending, _)| *pending != timer);
             self.timers
                 .extend(after.map(|after| (timer, *after.start())));
         }
@@ -129,9 +129,9 @@ fn record<A: Algorithm, L: Load<A>>() -> Recorded<A> {
         now: Time::ZERO,
     };
     for step in 0..STEPS {
-        let at = step % 3;
-        let node = &mut nodes[at];
-        let input = inboxes[at].pop_front();
+        let node_index = step % 3;
+        let node = &mut nodes[node_index];
+        let input = inboxes[node_index].pop_front();
         if input.is_some() || node.durable.is_some() {
             if node.durable.is_none() && step % 7 < 3 && recorded.states.len() < STATES {
                 recorded.states.push(State {
@@ -145,16 +145,16 @@ fn record<A: Algorithm, L: Load<A>>() -> Recorded<A> {
             for (to, message) in out.messages {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
-                let known = recorded.messages.entry(message.kind()).or_default();
-                if known.len() < SAMPLES && !known.contains(&bytes) {
-                    known.push(bytes);
+                let existing = recorded.messages.entry(message.kind()).or_default();
+                if existing.len() < SAMPLES && !existing.contains(&bytes) {
+                    existing.push(bytes);
                 }
                 if !step.is_multiple_of(41) {
                     inboxes[usize::from(to.0) - 1].push_back(Input::Receive { from, message });
                 }
             }
             for event in out.events {
-                let inbox = &mut inboxes[at];
+                let inbox = &mut inboxes[node_index];
                 // Lost messages make some of the load's commands fail, which does not matter here.
                 let _ = catch_unwind(AssertUnwindSafe(|| {
                     load.told(from, event, &mut |request| {
@@ -172,10 +172,14 @@ fn record<A: Algorithm, L: Load<A>>() -> Recorded<A> {
             load.propose(1, &mut |to, request| {
                 inboxes[usize::from(to.0) - 1].push_back(Input::Request(request));
             });
-        } else if let Some((timer, after)) = nodes[at].timers.iter().min_by_key(|a| a.1).copied() {
-            nodes[at].timers.retain(|(known, _)| *known != timer);
+        } else if let Some((timer, after)) =
+            nodes[node_index].timers.iter().min_by_key(|a| a.1).copied()
+        {
+            nodes[node_index]
+                .timers
+                .retain(|(existing, _)| *existing != timer);
             recorded.now = recorded.now + after;
-            inboxes[at].push_back(Input::Timer(timer));
+            inboxes[node_index].push_back(Input::Timer(timer));
         }
     }
     recorded
@@ -191,23 +195,23 @@ fn forged(bytes: &[u8]) -> Vec<Vec<u8>> {
         &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 64],
     ];
     let mut all = vec![bytes.to_vec()];
-    for at in 0..bytes.len().min(80) {
+    for offset in 0..bytes.len().min(80) {
         for byte in [
             0,
             1,
             0x7f,
-            bytes[at].wrapping_add(1),
-            bytes[at].wrapping_sub(1),
+            bytes[offset].wrapping_add(1),
+            bytes[offset].wrapping_sub(1),
         ] {
-            all.push([&bytes[..at], &[byte], &bytes[at + 1..]].concat());
+            all.push([&bytes[..offset], &[byte], &bytes[offset + 1..]].concat());
         }
-        let rest = &bytes[at..];
+        let rest = &bytes[offset..];
         let length = rest
             .iter()
             .position(|byte| byte & 0x80 == 0)
             .map_or(1, |n| n + 1);
         for number in NUMBERS {
-            all.push([&bytes[..at], number, &rest[length..]].concat());
+            all.push([&bytes[..offset], number, &rest[length..]].concat());
         }
     }
     all
@@ -221,9 +225,9 @@ fn deliver<A: Algorithm>(
     now: Time,
 ) -> Option<String> {
     let mut node = Node::new(state.id, state.protocol.clone(), state.last);
-    let said = catch_unwind(AssertUnwindSafe(|| {
-        for later in [60, 65] {
-            let now = now + Duration::from_secs(later);
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        for delay_s in [60, 65] {
+            let now = now + Duration::from_secs(delay_s);
             let message = message.clone();
             node.batch(now, Some(Input::Receive { from, message }));
             node.batch(now, None);
@@ -234,12 +238,14 @@ fn deliver<A: Algorithm>(
         }
         let _ = node.protocol.status();
     }));
-    said.err().map(|words| match words.downcast::<String>() {
-        Ok(words) => *words,
-        Err(words) => words
-            .downcast::<&str>()
-            .map_or_else(|_| "?".into(), |w| w.to_string()),
-    })
+    result
+        .err()
+        .map(|payload| match payload.downcast::<String>() {
+            Ok(payload) => *payload,
+            Err(payload) => payload
+                .downcast::<&str>()
+                .map_or_else(|_| "?".into(), |w| w.to_string()),
+        })
 }
 
 /// Delivers forged messages to every algorithm, and collects the panics.
@@ -254,33 +260,37 @@ impl Visitor for MaliciousMember {
             all.filter_map(|bytes| A::Message::decode(Bytes::from(bytes)).ok())
                 .collect()
         };
-        let told: Vec<Vec<A::Message>> = recorded.messages.values().map(decoded).collect();
-        let (mut stops, mut chance) = (0, Pcg64::new(10, 1));
+        let messages_by_kind: Vec<Vec<A::Message>> =
+            recorded.messages.values().map(decoded).collect();
+        let (mut expected_panics, mut rng) = (0, Pcg64::new(10, 1));
         for turn in 0..FORGED {
             // Rare kinds of messages are used as often as common ones.
-            let kind = &told[turn % told.len()];
-            let message = &kind[turn / told.len() % kind.len()];
-            let state = &recorded.states[chance.random_range(0..recorded.states.len())];
+            let kind = &messages_by_kind[turn % messages_by_kind.len()];
+            let message = &kind[turn / messages_by_kind.len() % kind.len()];
+            let state = &recorded.states[rng.random_range(0..recorded.states.len())];
             let senders = [state.id.0 % 3 + 1, (state.id.0 + 1) % 3 + 1, 9];
-            let from = NodeId(senders[chance.random_range(0..3)]);
+            let from = NodeId(senders[rng.random_range(0..3)]);
             match deliver(state, from, message, recorded.now) {
-                Some(words) if words.starts_with(STOPS) => stops += 1,
-                Some(words) => {
+                Some(panic_message) if panic_message.starts_with(EXPECTED_PANIC) => {
+                    expected_panics += 1
+                }
+                Some(panic_message) => {
                     let (name, node) = (A::NAME, state.id);
-                    let found =
-                        format!("{name}: node {node} panics at {message:?} from {from}: {words}");
-                    return self.0.push(found);
+                    let failure = format!(
+                        "{name}: node {node} panics at {message:?} from {from}: {panic_message}"
+                    );
+                    return self.0.push(failure);
                 }
                 None => {}
             }
         }
         println!(
-            "{}: {FORGED} forged messages out of {} messages of {} kinds, {stops} stops by name",
+            "{}: {FORGED} forged messages out of {} messages of {} kinds, {expected_panics} stops by name",
             A::NAME,
-            told.iter().map(Vec::len).sum::<usize>(),
-            told.len()
+            messages_by_kind.iter().map(Vec::len).sum::<usize>(),
+            messages_by_kind.len()
         );
-        if stops > FORGED / 2 || told.len() < 5 {
+        if expected_panics > FORGED / 2 || messages_by_kind.len() < 5 {
             self.0
                 .push(format!("{}: hardly anything was tried", A::NAME));
         }
@@ -298,9 +308,9 @@ fn x10_no_message_of_a_member_makes_a_node_panic() {
     // Otherwise hundreds of expected panics would hide everything else. The hook is that of all
     // tests, so tests that fail meanwhile must still print their message.
     let hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |why| {
+    std::panic::set_hook(Box::new(move |reason| {
         if !IS_SILENT.get() {
-            hook(why);
+            hook(reason);
         }
     }));
     IS_SILENT.set(true);

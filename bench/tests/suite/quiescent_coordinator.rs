@@ -26,19 +26,19 @@ fn idle(prepare: Option<fn(&mut OverRaft)>) -> Idle {
 
 #[test]
 fn an_idle_coordinator_costs_next_to_nothing() {
-    let (awake, resting) = (idle(None), idle(Some(|machine| machine.may_rest(10))));
-    println!("in ten minutes awake {awake:?}, resting {resting:?}");
+    let (awake, quiescent) = (idle(None), idle(Some(|machine| machine.may_rest(10))));
+    println!("in ten minutes awake {awake:?}, resting {quiescent:?}");
     assert!(awake.messages > 40_000 && awake.records > 400, "{awake:?}");
     assert!(
-        resting.messages <= 100 && resting.timers <= 100,
-        "{resting:?}"
+        quiescent.messages <= 100 && quiescent.timers <= 100,
+        "{quiescent:?}"
     );
-    let others = (resting.records, resting.leader_changes);
-    assert_eq!(others, (0, 0), "{resting:?}");
+    let others = (quiescent.records, quiescent.leader_changes);
+    assert_eq!(others, (0, 0), "{quiescent:?}");
 }
 
 /// Under all faults of the simulator.
-fn keeps_every_promise<A: Algorithm>() {
+fn check_all_properties<A: Algorithm>() {
     for seed in 0..50 {
         let prepare: fn(&mut A) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
@@ -56,6 +56,6 @@ fn keeps_every_promise<A: Algorithm>() {
 
 #[test]
 fn a_quiescent_coordinator_keeps_every_guarantee() {
-    keeps_every_promise::<OverRaft>();
-    keeps_every_promise::<OverMultiPaxos>();
+    check_all_properties::<OverRaft>();
+    check_all_properties::<OverMultiPaxos>();
 }

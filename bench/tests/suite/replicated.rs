@@ -19,7 +19,7 @@ use twophase::Presumption;
 
 /// AC1 to AC3 and one disk under all faults, then progress once a core of nodes is healed, then a constant
 /// sum of money.
-fn keeps_every_promise<A: Algorithm>(seeds: u64) {
+fn check_all_properties<A: Algorithm>(seeds: u64) {
     let sum = hold::<A>(0..seeds, &Settings::default(), &|_| {});
     for kind in [
         FaultKind::Kill,
@@ -30,10 +30,10 @@ fn keeps_every_promise<A: Algorithm>(seeds: u64) {
     ] {
         assert!(sum.faults.contains_key(&kind), "{kind} was never injected");
     }
-    let answered = sum.operations - sum.unknown;
+    let completed = sum.operations - sum.unknown;
     assert!(
-        answered > seeds * 20,
-        "too few operations completed: {answered}"
+        completed > seeds * 20,
+        "too few operations completed: {completed}"
     );
     for name in [
         "ac1_agreement",
@@ -51,12 +51,12 @@ fn keeps_every_promise<A: Algorithm>(seeds: u64) {
 
 #[test]
 fn three_hundred_seeds_over_raft_keep_every_guarantee() {
-    keeps_every_promise::<OverRaft>(300);
+    check_all_properties::<OverRaft>(300);
 }
 
 #[test]
 fn a_hundred_seeds_over_multipaxos_keep_every_guarantee() {
-    keeps_every_promise::<OverMultiPaxos>(100);
+    check_all_properties::<OverMultiPaxos>(100);
 }
 
 /// The seed determines the whole run.
@@ -80,14 +80,14 @@ fn responding_without_proof_of_leadership_is_found() {
             ..Default::default()
         };
     };
-    let found = first_violation::<OverRaft>(0..SEEDS, &Settings::default(), &plant);
-    println!("{found:?}");
-    assert!(found.is_some(), "it survived {SEEDS} seeds");
+    let violation = first_violation::<OverRaft>(0..SEEDS, &Settings::default(), &plant);
+    println!("{violation:?}");
+    assert!(violation.is_some(), "it survived {SEEDS} seeds");
 }
 
 /// Five machines, each with a replica and a participant that votes yes. The first coordinator does not notice
 /// that it is cut off.
-struct Deposed {
+struct DeposedCluster {
     world: World<OverRaft>,
     /// The deposed coordinator, and the participant that it still reaches.
     old: NodeId,
@@ -98,11 +98,11 @@ struct Deposed {
     /// The machines that have reported that they no longer coordinate.
     moved: Vec<NodeId>,
     /// When a client last received a response, and a participant the outcome.
-    answered: Time,
-    told: Time,
+    responded_at: Time,
+    notified_at: Time,
 }
 
-impl Deposed {
+impl DeposedCluster {
     fn new(options: Options<bench::replicated::Over<raft::Raft>>) -> Self {
         let mut options = options;
         options.group.check_quorum = false;
@@ -125,8 +125,8 @@ impl Deposed {
             started: Vec::new(),
             outcomes: Vec::new(),
             moved: Vec::new(),
-            answered: Time::ZERO,
-            told: Time::ZERO,
+            responded_at: Time::ZERO,
+            notified_at: Time::ZERO,
         };
         // A transaction that all nodes have forgotten.
         deposed.begin(1);
@@ -150,14 +150,16 @@ impl Deposed {
     }
 
     fn input(&mut self, node: NodeId, input: Input<OverRaft>) {
-        let place = usize::from(node.0) - 1;
-        self.world.input(place, input).expect("every promise holds");
-        self.hear();
+        let node_index = usize::from(node.0) - 1;
+        self.world
+            .input(node_index, input)
+            .expect("every promise holds");
+        self.deliver_events();
     }
 
-    fn hear(&mut self) {
+    fn deliver_events(&mut self) {
         for (node, event) in self.world.take_told() {
-            let kept = Kept::Resource;
+            let prepared_storage = Kept::Resource;
             let request = match event {
                 Event::Started { transaction, .. } => {
                     self.started.push(transaction);
@@ -168,7 +170,7 @@ impl Deposed {
                     Request::Vote { transaction, vote }
                 }
                 Event::Ended { .. } => {
-                    self.answered = self.world.now();
+                    self.responded_at = self.world.now();
                     continue;
                 }
                 Event::Rejected {
@@ -179,15 +181,21 @@ impl Deposed {
                     continue;
                 }
                 Event::Commit { transaction, .. } => {
-                    self.told = self.world.now();
+                    self.notified_at = self.world.now();
                     let outcome = atomic_commit::Outcome::Commit;
                     self.outcomes.push((node, transaction, outcome));
-                    Request::Done { transaction, kept }
+                    Request::Done {
+                        transaction,
+                        kept: prepared_storage,
+                    }
                 }
                 Event::Abort { transaction } => {
                     let outcome = atomic_commit::Outcome::Abort;
                     self.outcomes.push((node, transaction, outcome));
-                    Request::Done { transaction, kept }
+                    Request::Done {
+                        transaction,
+                        kept: prepared_storage,
+                    }
                 }
                 _ => continue,
             };
@@ -199,16 +207,16 @@ impl Deposed {
         let end: Time = self.world.now() + Duration::from_millis(ms);
         while self.world.next().is_some_and(|next| next <= end) {
             self.world.step().expect("every promise holds");
-            self.hear();
+            self.deliver_events();
         }
     }
 
     /// Cuts the old coordinator and its participant off from the others, or reconnects them.
-    fn part(&mut self, parted: bool) {
-        for one in [self.old, self.participant] {
+    fn part(&mut self, is_partitioned: bool) {
+        for isolated in [self.old, self.participant] {
             for other in self.others.clone() {
-                for (from, to) in [(one, other), (other, one)] {
-                    match parted {
+                for (from, to) in [(isolated, other), (other, isolated)] {
+                    match is_partitioned {
                         true => self.world.cut(from, to),
                         false => self.world.mend(from, to),
                     }
@@ -239,7 +247,7 @@ impl Deposed {
 
     /// Sends the deposed coordinator an inquiry about a transaction of which it has no record.
     /// Returns the number of its responses within ten seconds.
-    fn ask_the_deposed(&mut self) -> u64 {
+    fn inquire_at_deposed(&mut self) -> u64 {
         let before = self.world.sent_of("Decision");
         let message = Message::ToHosted(twophase::Message::Inquire {
             transaction: self.started[0],
@@ -257,56 +265,61 @@ impl Deposed {
 /// proves that it still leads.
 #[test]
 fn tp32_a_deposed_host_responds_to_no_inquiry() {
-    let mut deposed = Deposed::new(Options::default());
+    let mut deposed = DeposedCluster::new(Options::default());
     deposed.depose();
-    assert_eq!(deposed.ask_the_deposed(), 0);
+    assert_eq!(deposed.inquire_at_deposed(), 0);
 }
 
-/// The same without the proof: it presumes an abort.
+/// Without the proof of leadership, the deposed coordinator presumes an abort.
 #[cfg(feature = "faults")]
 #[test]
 fn tp32_is_caught_where_the_proof_is_left_out() {
-    let mut deposed = Deposed::new(Options {
+    let mut deposed = DeposedCluster::new(Options {
         unproven: true,
         ..Options::default()
     });
     deposed.part(true);
     deposed.pass(100);
-    assert_ne!(deposed.ask_the_deposed(), 0);
+    assert_ne!(deposed.inquire_at_deposed(), 0);
 }
 
 /// TP-32, decisions: a decision that a deposed coordinator made without its group never commits,
 /// and its successor reports the outcome to participants that voted for it.
 #[test]
 fn tp32_a_late_proposal_of_a_deposed_host_never_commits() {
-    let mut deposed = Deposed::new(Options::default());
+    let mut deposed = DeposedCluster::new(Options::default());
     deposed.depose();
     deposed.begin(2);
     deposed.pass(5_000);
-    let late = deposed.started[1];
-    let told = |deposed: &Deposed| -> Vec<_> {
+    let late_transaction = deposed.started[1];
+    let outcomes_of = |deposed: &DeposedCluster| -> Vec<_> {
         let outcomes = deposed.outcomes.iter();
-        let late = outcomes.filter(|(_, transaction, _)| *transaction == late);
-        late.map(|(node, _, outcome)| (*node, *outcome)).collect()
+        let late_outcomes = outcomes.filter(|(_, transaction, _)| *transaction == late_transaction);
+        late_outcomes
+            .map(|(node, _, outcome)| (*node, *outcome))
+            .collect()
     };
     assert_eq!(
-        told(&deposed),
+        outcomes_of(&deposed),
         [],
         "both have voted, and neither knows the outcome"
     );
     deposed.part(false);
     deposed.pass(30_000);
-    let mut ends = told(&deposed);
-    ends.sort();
+    let mut late_results = outcomes_of(&deposed);
+    late_results.sort();
     let mut both = [deposed.old, deposed.participant];
     both.sort();
-    assert_eq!(ends, both.map(|node| (node, atomic_commit::Outcome::Abort)));
+    assert_eq!(
+        late_results,
+        both.map(|node| (node, atomic_commit::Outcome::Abort))
+    );
 }
 
 /// Otherwise clients wait for their timeouts, and a report shows a longer outage than there was.
 #[test]
 fn a_deposed_host_reports_that_it_no_longer_coordinates() {
-    let mut deposed = Deposed::new(Options::default());
+    let mut deposed = DeposedCluster::new(Options::default());
     deposed.depose();
     assert!(!deposed.moved.contains(&deposed.old), "it does not know");
     deposed.part(false);
@@ -318,13 +331,13 @@ fn a_deposed_host_reports_that_it_no_longer_coordinates() {
 /// instead of two, and participants know after five instead of three.
 #[test]
 fn a_commit_takes_two_delays_more_than_one_machine_would() {
-    let mut cluster = Deposed::new(Options::default());
-    let began = cluster.world.now();
+    let mut cluster = DeposedCluster::new(Options::default());
+    let started_at = cluster.world.now();
     cluster.begin(2);
     cluster.pass(2_000);
-    let delays = |moment: Time| moment.since(began).as_micros();
+    let delays = |time: Time| time.since(started_at).as_micros();
     assert_eq!(
-        (delays(cluster.answered), delays(cluster.told)),
+        (delays(cluster.responded_at), delays(cluster.notified_at)),
         (4_000, 5_000)
     );
 }
@@ -332,7 +345,7 @@ fn a_commit_takes_two_delays_more_than_one_machine_would() {
 /// Messages between machines about a snapshot survive encoding and decoding.
 #[test]
 fn a_part_of_a_snapshot_is_read_back() {
-    type Said = Message<<raft::Raft as Protocol>::Message, twophase::Message>;
+    type WireMessage = Message<<raft::Raft as Protocol>::Message, twophase::Message>;
     let id = SnapshotId(7);
     let manifest = Box::new(Manifest {
         id,
@@ -342,14 +355,18 @@ fn a_part_of_a_snapshot_is_read_back() {
         coming: Vec::new(),
         size: 9,
     });
-    let (at, part) = (4, "part".into());
+    let (offset, part) = (4, "part".into());
     for message in [
-        Said::Snapshot { manifest, at, part },
-        Said::SnapshotWanted { id, at },
+        WireMessage::Snapshot {
+            manifest,
+            at: offset,
+            part,
+        },
+        WireMessage::SnapshotWanted { id, at: offset },
     ] {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
-        assert_eq!(Said::decode(bytes.into()), Ok(message));
+        assert_eq!(WireMessage::decode(bytes.into()), Ok(message));
     }
 }
 
@@ -360,9 +377,9 @@ struct Machine {
     gate: Gate,
 }
 
-struct Nowhere;
+struct NullStore;
 
-impl Outlet<<OverRaft as Protocol>::Message, Event> for Nowhere {
+impl Outlet<<OverRaft as Protocol>::Message, Event> for NullStore {
     fn message(&mut self, _: NodeId, _: <OverRaft as Protocol>::Message) {}
     fn event(&mut self, _: Event) {}
     fn release(&mut self, _: Lsn) {}
@@ -374,21 +391,21 @@ impl Machine {
         let effects = &mut self.effects;
         self.protocol.handle(Time::ZERO, input, effects);
         self.protocol.flush(Time::ZERO, effects);
-        self.gate.admit(effects, &mut Nowhere);
+        self.gate.admit(effects, &mut NullStore);
         let (last, _, records) = effects.take_records();
         drop(records);
         effects.take_timers().for_each(drop);
         last
     }
 
-    fn hears(&mut self, from: u16, message: <OverRaft as Protocol>::Message) -> Lsn {
+    fn receive(&mut self, from: u16, message: <OverRaft as Protocol>::Message) -> Lsn {
         let from = NodeId(from);
         self.input(Input::Receive { from, message })
     }
 
-    fn synced(&mut self, upto: Lsn) {
-        self.gate.open(upto, &mut self.effects, &mut Nowhere);
-        self.input(Input::Durable(upto));
+    fn synced(&mut self, lsn: Lsn) {
+        self.gate.open(lsn, &mut self.effects, &mut NullStore);
+        self.input(Input::Durable(lsn));
     }
 }
 
@@ -425,7 +442,7 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
     let written: Vec<Lsn> = [(2, 5), (3, 9)]
         .into_iter()
         .map(|(leader, index)| {
-            let (term, at, part) = (index, 0, part.clone());
+            let (term, offset, part) = (index, 0, part.clone());
             let epoch = Epoch::of_term(term);
             let manifest = Box::new(Manifest {
                 id: SnapshotId(index.into()),
@@ -439,21 +456,30 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
                 term,
                 manifest: manifest.clone(),
             };
-            machine.hears(leader, Message::Group(install));
-            machine.hears(leader, Message::Snapshot { manifest, at, part })
+            machine.receive(leader, Message::Group(install));
+            machine.receive(
+                leader,
+                Message::Snapshot {
+                    manifest,
+                    at: offset,
+                    part,
+                },
+            )
         })
         .collect();
-    for (restored, upto) in (1..).zip(written) {
-        machine.synced(upto);
+    for (restored, lsn) in (1..).zip(written) {
+        machine.synced(lsn);
         assert_eq!(machine.protocol.status().restored, restored);
     }
 }
 
 /// A cluster whose first host is partitioned, and the machine that takes over. No entries are kept
 /// behind a snapshot.
-fn one_is_away(mut options: Options<bench::replicated::Over<raft::Raft>>) -> (Deposed, NodeId) {
+fn one_is_away(
+    mut options: Options<bench::replicated::Over<raft::Raft>>,
+) -> (DeposedCluster, NodeId) {
     options.group.keep_bytes = 0;
-    let mut cluster = Deposed::new(options);
+    let mut cluster = DeposedCluster::new(options);
     cluster.depose();
     let hosts = |node: &NodeId| cluster.hosted_run(*node).is_some();
     let host = cluster.others.iter().copied().find(hosts);
@@ -478,24 +504,36 @@ fn a_lagging_machine_catches_up_by_snapshot() {
         cluster.begin_at(host, &others, 100 + token);
         cluster.pass(200);
     }
-    let status = |cluster: &Deposed, node| {
+    let status = |cluster: &DeposedCluster, node| {
         let protocol = cluster.world.protocol(node).expect("it runs");
         protocol.status()
     };
-    let (before, there) = (status(&cluster, cluster.old), status(&cluster, host));
-    assert!(there.compacted.0 > 100 && there.records < 64, "{there:?}");
-    assert!(before.compacted < there.compacted && before.restored == 0);
+    let (before, host_status) = (status(&cluster, cluster.old), status(&cluster, host));
+    assert!(
+        host_status.compacted.0 > 100 && host_status.records < 64,
+        "{host_status:?}"
+    );
+    assert!(before.compacted < host_status.compacted && before.restored == 0);
     cluster.part(false);
     cluster.pass(20_000);
     let after = status(&cluster, cluster.old);
-    assert!(after.restored > 0 && after.run == there.run, "{after:?}");
+    assert!(
+        after.restored > 0 && after.run == host_status.run,
+        "{after:?}"
+    );
 
-    let place = usize::from(cluster.old.0) - 1;
-    cluster.world.crash(place, None);
-    cluster.world.start(place).expect("every promise holds");
+    let node_index = usize::from(cluster.old.0) - 1;
+    cluster.world.crash(node_index, None);
+    cluster
+        .world
+        .start(node_index)
+        .expect("every promise holds");
     cluster.pass(5_000);
-    let again = status(&cluster, cluster.old);
-    assert!(again.restored == 1 && again.run >= there.run, "{again:?}");
+    let after_restart = status(&cluster, cluster.old);
+    assert!(
+        after_restart.restored == 1 && after_restart.run >= host_status.run,
+        "{after_restart:?}"
+    );
 }
 
 /// While a replica is sent a snapshot, the leader keeps the entries after it. Its disk keeps
@@ -511,18 +549,19 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     };
     let (mut cluster, host) = one_is_away(options);
     let others = cluster.others.clone();
-    let compacted = |cluster: &Deposed| {
+    let compacted = |cluster: &DeposedCluster| {
         let protocol = cluster.world.protocol(host).expect("it runs");
         protocol.status().compacted
     };
-    let asks = |cluster: &mut Deposed, before| cluster.input(host, Input::Reclaim(before));
-    let last = |cluster: &Deposed| cluster.world.records(host).map(|(lsn, ..)| lsn).max();
+    let request_reclaim =
+        |cluster: &mut DeposedCluster, before| cluster.input(host, Input::Reclaim(before));
+    let last = |cluster: &DeposedCluster| cluster.world.records(host).map(|(lsn, ..)| lsn).max();
     for token in 1..=20 {
         cluster.begin_at(host, &others, 100 + token);
         cluster.pass(100);
     }
     let before = last(&cluster).expect("records");
-    (0..2).for_each(|_| asks(&mut cluster, before));
+    (0..2).for_each(|_| request_reclaim(&mut cluster, before));
     cluster.pass(100);
     let first = compacted(&cluster);
     assert!(first > Index::ZERO, "no snapshot");
@@ -533,13 +572,13 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
     while cluster.world.sent_of("Snapshot") == sent {
         assert!(cluster.world.now() < end, "no transfer starts");
         cluster.world.step().expect("every promise holds");
-        cluster.hear();
+        cluster.deliver_events();
     }
     let before = last(&cluster).expect("records").next();
     for token in 1..=10 {
         cluster.begin_at(host, &others, 200 + token);
         cluster.pass(10);
-        asks(&mut cluster, before);
+        request_reclaim(&mut cluster, before);
     }
     let parts = cluster.world.sent_of("Snapshot") - sent;
     assert_eq!(compacted(&cluster), first, "after {parts} parts");
@@ -560,7 +599,7 @@ fn a_lagging_machine_catches_up_while_clients_write() {
     };
     let (mut cluster, host) = one_is_away(options);
     let others = cluster.others.clone();
-    let restored = |cluster: &Deposed| {
+    let restored = |cluster: &DeposedCluster| {
         let protocol = cluster.world.protocol(cluster.old).expect("it runs");
         protocol.status().restored
     };
@@ -578,16 +617,17 @@ fn a_lagging_machine_catches_up_while_clients_write() {
     panic!("forty seconds later it still lacks a snapshot");
 }
 
-/// One without a replica learns of no leader, and would never be ready for clients.
+/// A machine without a replica never learns of a leader, so waiting for an election would keep it
+/// from becoming ready.
 #[test]
 fn only_a_machine_with_a_replica_elects_a_leader() {
-    fn electing<A: Algorithm>(options: &A::Options) -> usize {
+    fn count_electing_nodes<A: Algorithm>(options: &A::Options) -> usize {
         let members = Members::new((1..=3).map(NodeId)).expect("they are three");
-        let elects = |node: &NodeId| {
+        let elects_leader = |node: &NodeId| {
             let config = A::config(options, &members, *node);
             A::elects_leader(&config.expect("the options fit"))
         };
-        members.iter().filter(elects).count()
+        members.iter().filter(elects_leader).count()
     }
     for replicas in [1, 3] {
         let coordinator = Options {
@@ -599,8 +639,8 @@ fn only_a_machine_with_a_replica_elects_a_leader() {
             replicas: Some(replicas),
             ..sharded::Options::default()
         };
-        assert_eq!(electing::<OverRaft>(&coordinator), replicas);
-        assert_eq!(electing::<OverShards>(&shards), replicas);
+        assert_eq!(count_electing_nodes::<OverRaft>(&coordinator), replicas);
+        assert_eq!(count_electing_nodes::<OverShards>(&shards), replicas);
     }
 }
 

@@ -163,7 +163,7 @@ fn fill(
         names.sort_by_key(|name| name == "ca.key");
         for name in names {
             let file = directory.join(&name);
-            place(&unfinished.join(&name), &file)
+            copy_new(&unfinished.join(&name), &file)
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
         Ok(())
@@ -179,7 +179,7 @@ fn fill(
 }
 
 /// Copies a file to a path that must not exist yet.
-fn place(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_new(from: &Path, to: &Path) -> io::Result<()> {
     let (text, permissions) = (fs::read(from)?, fs::metadata(from)?.permissions());
     let mut options = File::options();
     let options = options.write(true).create_new(true);
@@ -199,8 +199,8 @@ fn roll_back(unfinished: &Path, directory: &Path) -> io::Result<()> {
     };
     for entry in entries {
         let entry = entry?;
-        let (whole, file) = (fs::read(entry.path())?, directory.join(entry.file_name()));
-        if fs::read(&file).is_ok_and(|placed| whole.starts_with(&placed)) {
+        let (contents, file) = (fs::read(entry.path())?, directory.join(entry.file_name()));
+        if fs::read(&file).is_ok_and(|placed| contents.starts_with(&placed)) {
             fs::remove_file(&file)?;
         }
     }

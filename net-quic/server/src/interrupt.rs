@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_tells_work_that_blocks_to_stop() {
+    fn a_signal_cancels_blocking_work() {
         // The tests themselves may run under `nohup`.
         let hangup = (!ignores_hangup()).then_some(Signal::HUP);
         for signal in [Signal::TERM].into_iter().chain(hangup) {

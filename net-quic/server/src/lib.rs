@@ -82,7 +82,7 @@ pub fn execute<R: Registry>(command: &Command) -> anyhow::Result<u8> {
     match command {
         Command::Node(flags) => node::run::<R>(flags),
         Command::Certs(flags) => certs::run(flags),
-        Command::Init(flags) => operate::found::<R>(flags),
+        Command::Init(flags) => operate::init::<R>(flags),
         Command::Inspect(flags) => operate::inspect(flags),
         Command::Kv(flags) => supported::kv::<R>(flags).and_then(|()| operate::kv::<R>(flags)),
         Command::Members(flags) => {

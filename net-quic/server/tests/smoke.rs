@@ -34,10 +34,10 @@ fn eventually(dir: &Path, line: &str) -> String {
 }
 
 /// Runs `init` or its alias for `nodes` nodes, and returns its output.
-fn init(dir: &Path, words: &str, nodes: usize) -> String {
+fn init(dir: &Path, args: &str, nodes: usize) -> String {
     let addresses = free_addresses(nodes);
     let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-    let output = run(dir, &format!("{words} --at {}", addresses.join(",")));
+    let output = run(dir, &format!("{args} --at {}", addresses.join(",")));
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

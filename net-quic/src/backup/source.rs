@@ -2,7 +2,7 @@
 
 use super::{
     Backup, BackupError, BackupOptions, BackupProgress, PAUSE, RESPONSE_TIMEOUT, SnapshotError,
-    pace, progress::Observer, seen, target::AsyncTarget,
+    pace, parse_node_status, progress::Observer, target::AsyncTarget,
 };
 use crate::transport::call::ClientRequest;
 use crate::{CallError, Client};
@@ -58,7 +58,7 @@ pub(super) struct Download<'a> {
     /// The backup has to cover this index.
     pub(super) from: Index,
     /// Nodes that have been the source, including the current one.
-    pub(super) tried: BTreeSet<NodeId>,
+    pub(super) tried_nodes: BTreeSet<NodeId>,
 }
 
 impl Download<'_> {
@@ -75,7 +75,7 @@ impl Download<'_> {
             None => self.best_source().await.ok_or(BackupError::NoLeader)?,
         };
         loop {
-            self.tried.insert(node);
+            self.tried_nodes.insert(node);
             let error = match self.download_from(node, target, start).await {
                 Err(error) if is_fault_of_source(&error) => error,
                 result => return result,
@@ -105,19 +105,19 @@ impl Download<'_> {
         let keep = |id| ClientRequest::KeepBackup { id, from };
         let manifest = tokio::select! {
             biased;
-            manifest = client.ask_for_backup(node, self.options.patience, keep) => manifest?,
+            manifest = client.request_backup(node, self.options.patience, keep) => manifest?,
             error = &mut abandoned => return Err(error),
         };
         let manifest = Manifest::take(&mut Decoder::new(manifest));
         let manifest = manifest.map_err(|_| BackupError::Nonsense(node))?;
-        let read = |offset, within| {
+        let read = |offset, timeout| {
             let read = move |id| ClientRequest::ReadBackup {
                 id,
                 snapshot: manifest.id,
                 offset,
                 bytes: CHUNK_BYTES,
             };
-            client.ask_for_backup(node, within, read)
+            client.request_backup(node, timeout, read)
         };
         let (source, options) = ((node, manifest.size), self.options);
         let end = start + copy(target, source, options, self.observer, abandoned, read).await?;
@@ -157,7 +157,7 @@ impl Download<'_> {
         let untried = self
             .client
             .nodes()
-            .filter(|node| !self.tried.contains(node));
+            .filter(|node| !self.tried_nodes.contains(node));
         let (silent, others): (Vec<_>, _) =
             untried.partition(|node| self.unresponsive.contains(*node));
         match self.best_of(others).await {
@@ -169,21 +169,22 @@ impl Download<'_> {
     async fn best_of(&self, nodes: Vec<NodeId>) -> Option<NodeId> {
         let statuses = nodes
             .into_iter()
-            .map(|node| self.client.look(node, self.unresponsive));
+            .map(|node| self.client.fetch_status(node, self.unresponsive));
         let statuses = futures_util::future::join_all(statuses).await;
         // A node of release 0.1.0 can only reject the request. Its advice to upgrade is useful as
         // the first error, but must not replace the error of another node.
         let statuses = statuses.into_iter().flatten().flatten();
-        let usable = statuses.filter(|seen| seen.reports_version || self.tried.is_empty());
-        let best = usable.max_by_key(|seen| {
+        let usable =
+            statuses.filter(|status| status.reports_version || self.tried_nodes.is_empty());
+        let best = usable.max_by_key(|status| {
             (
-                seen.reports_version,
-                !seen.disk_full,
-                !seen.leads,
-                seen.applied,
+                status.reports_version,
+                !status.disk_full,
+                !status.is_leader,
+                status.applied,
             )
         });
-        best.map(|seen| seen.node)
+        best.map(|status| status.node)
     }
 }
 
@@ -223,13 +224,16 @@ impl SourceHealth {
             // The connection is alive. On a slow link the status waits behind a chunk.
             Err(CallError::Timeout) => None,
             Err(error) => Some(error.into()),
-            Ok(status) => seen(self.node, &status).ok().flatten().and_then(|status| {
-                let position = Some((status.applied, status.received_bytes));
-                let has_moved = std::mem::replace(&mut self.position, position) != position;
-                // A follower that is cut off from the leader would never reach the index.
-                let is_stuck = status.applied < self.from.0 && !has_moved;
-                is_stuck.then_some(BackupError::Behind(self.node))
-            }),
+            Ok(status) => parse_node_status(self.node, &status)
+                .ok()
+                .flatten()
+                .and_then(|status| {
+                    let position = Some((status.applied, status.received_bytes));
+                    let has_moved = std::mem::replace(&mut self.position, position) != position;
+                    // A follower that is cut off from the leader would never reach the index.
+                    let is_stuck = status.applied < self.from.0 && !has_moved;
+                    is_stuck.then_some(BackupError::Behind(self.node))
+                }),
         };
         let since = self.stalled_since.unwrap_or_else(Instant::now);
         self.stalled_since = error.is_some().then_some(since);
@@ -248,18 +252,18 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
     read: impl Fn(u64, Duration) -> R,
 ) -> Result<u64, BackupError> {
     let report = |bytes| observer(BackupProgress::Copying { node, bytes, total });
-    let began = Instant::now();
-    let (mut moved, mut copied) = (began, 0);
+    let started_at = Instant::now();
+    let (mut moved, mut copied) = (started_at, 0);
     report(0);
     while copied < total {
         // A chunk may take minutes on a slow link. A lost connection fails the read immediately.
-        let left = options.patience.saturating_sub(moved.elapsed());
+        let remaining = options.patience.saturating_sub(moved.elapsed());
         // Only the read is ever cancelled. A cancelled write could reach the file during the
         // next attempt.
         let chunk = tokio::select! {
             biased;
             error = &mut abandoned => return Err(error),
-            chunk = read(copied, left.max(PAUSE)) => chunk,
+            chunk = read(copied, remaining.max(PAUSE)) => chunk,
         };
         match chunk {
             Ok(bytes) if bytes.is_empty() => return Err(BackupError::Nonsense(node)),
@@ -274,7 +278,7 @@ async fn copy<R: Future<Output = Result<Bytes, CallError>>>(
             // Retry: the file survives a reconnect or a restart of the node.
             Err(_) => sleep(PAUSE).await,
         }
-        pace(began, copied, options).await;
+        pace(started_at, copied, options).await;
     }
     Ok(copied)
 }
@@ -293,14 +297,22 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let target =
             AsyncTarget::create(&directory.path().join("a.backup")).expect("nothing is there");
-        let read = |_, within| async move {
-            let arrives = sleep(Duration::from_secs(120));
-            let arrived = tokio::time::timeout(within, arrives).await;
+        let read = |_, timeout| async move {
+            let arrival = sleep(Duration::from_secs(120));
+            let arrived = tokio::time::timeout(timeout, arrival).await;
             arrived.map_err(|_| CallError::Timeout)?;
             Ok::<_, CallError>(Bytes::from_static(&[7; 10]))
         };
-        let (options, never) = (BackupOptions::default(), pin!(std::future::pending()));
-        let copied = copy(&target, (NodeId(1), 30), &options, &|_| {}, never, read).await;
+        let (options, never_cancelled) = (BackupOptions::default(), pin!(std::future::pending()));
+        let copied = copy(
+            &target,
+            (NodeId(1), 30),
+            &options,
+            &|_| {},
+            never_cancelled,
+            read,
+        )
+        .await;
         assert_eq!(copied.expect("it has made progress all the time"), 30);
     }
 
@@ -337,8 +349,8 @@ mod tests {
     #[tokio::test]
     async fn each_node_is_tried_once_unless_one_is_named() {
         /// Rejects backups, as a gateway does by default.
-        struct Incapable;
-        impl Gateway for Incapable {
+        struct NoBackups;
+        impl Gateway for NoBackups {
             async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
                 Answer::Done(Bytes::new())
             }
@@ -350,7 +362,7 @@ mod tests {
             let log = serde_json::json!({ "role": role, "applied": 7 });
             let status =
                 serde_json::json!({ "version": "0.1.2", "disk_full": disk_full, "log": log });
-            node.serve(Incapable, move || status.to_string());
+            node.serve(NoBackups, move || status.to_string());
         }
         let addresses = nodes.iter().map(|node| node.local_address().unwrap());
         let addresses = (1..).map(NodeId).zip(addresses).collect();
@@ -369,11 +381,11 @@ mod tests {
                     sender.send(node.0).unwrap();
                 }
             };
-            let taken = operator
+            let result = operator
                 .backup(&file, &options.with_progress(observe))
                 .await;
-            let is_denied = matches!(taken, Err(BackupError::Call(CallError::Denied(_))));
-            assert!(is_denied, "{taken:?}");
+            let is_denied = matches!(result, Err(BackupError::Call(CallError::Denied(_))));
+            assert!(is_denied, "{result:?}");
             assert_eq!(Vec::from_iter(sources.try_iter()), expected);
             assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
         }

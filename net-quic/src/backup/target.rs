@@ -22,7 +22,7 @@ pub(crate) struct Target {
     /// The path as given by the caller.
     file: PathBuf,
     /// `file` with symlinks resolved, so that the rename preserves them.
-    place: PathBuf,
+    destination: PathBuf,
     part: PathBuf,
     out: File,
     written: u64,
@@ -32,34 +32,34 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn create(file: &Path) -> Result<Self, BackupError> {
-        let rejected = |kind, why| BackupError::Io {
+        let rejected = |kind, reason| BackupError::Io {
             file: file.to_owned(),
-            source: io::Error::new(kind, why),
+            source: io::Error::new(kind, reason),
         };
         match fs::metadata(file) {
             // Otherwise only the final rename would fail, after the whole transfer.
-            Ok(there) if there.is_dir() => {
-                let why = "is a directory: name a file in it";
-                return Err(rejected(io::ErrorKind::IsADirectory, why));
+            Ok(metadata) if metadata.is_dir() => {
+                let reason = "is a directory: name a file in it";
+                return Err(rejected(io::ErrorKind::IsADirectory, reason));
             }
             // A device or pipe, such as `/dev/stdout`. The final rename would replace it with a
             // file.
-            Ok(there) if !there.is_file() => {
-                let why = "is a device or a pipe, from which the backup cannot be read back for \
+            Ok(metadata) if !metadata.is_file() => {
+                let reason = "is a device or a pipe, from which the backup cannot be read back for \
                  verification: name a file";
-                return Err(rejected(io::ErrorKind::InvalidInput, why));
+                return Err(rejected(io::ErrorKind::InvalidInput, reason));
             }
             _ => {}
         }
-        let place = resolve_symlinks(file);
-        let part = naming::beside(&place, ".part");
+        let destination = resolve_symlinks(file);
+        let part = naming::sibling(&destination, ".part");
         let out = open_exclusive(&part).map_err(|source| BackupError::Io {
             file: part.clone(),
             source,
         })?;
         Ok(Self {
             file: file.components().collect(),
-            place,
+            destination,
             part,
             out,
             written: 0,
@@ -124,16 +124,16 @@ impl Target {
     /// Renames the file into place, and returns its path. It must have been
     /// [read back](Self::read_back) since the last write.
     pub(super) fn publish(&mut self) -> Result<PathBuf, BackupError> {
-        let named = fs::rename(&self.part, &self.place);
-        named.map_err(|error| self.failed(error))?;
+        let renamed = fs::rename(&self.part, &self.destination);
+        renamed.map_err(|error| self.failed(error))?;
         self.is_finished = true;
-        self.named(naming::sync_name(&self.place))?;
+        self.check_directory_sync(naming::sync_name(&self.destination))?;
         Ok(self.file.clone())
     }
 
     /// Handles the result of syncing the directory after the rename. A file system without
     /// directory sync causes only a warning.
-    fn named(&self, synced: io::Result<()>) -> Result<(), BackupError> {
+    fn check_directory_sync(&self, synced: io::Result<()>) -> Result<(), BackupError> {
         match synced {
             Err(error) if naming::is_never_durable(&error) => {
                 let file = self.file.display();
@@ -186,15 +186,15 @@ impl Drop for Target {
 /// Follows symlinks from `file`. The final target need not exist.
 fn resolve_symlinks(file: &Path) -> PathBuf {
     // Strip any trailing slash, which would make `read_link` follow the link.
-    let mut place: PathBuf = file.components().collect();
+    let mut destination: PathBuf = file.components().collect();
     for _ in 0..LINKS_MAX {
-        let Ok(target) = fs::read_link(&place) else {
+        let Ok(target) = fs::read_link(&destination) else {
             break;
         };
-        place.pop();
-        place.push(target);
+        destination.pop();
+        destination.push(target);
     }
-    place
+    destination
 }
 
 /// Opens an empty file and locks it until it is closed. Two backups writing to the same file would
@@ -212,9 +212,9 @@ fn open_exclusive(part: &Path) -> io::Result<File> {
         let out = options.open(part)?;
         match out.try_lock() {
             Err(TryLockError::WouldBlock) => {
-                let why =
+                let reason =
                     "another backup is being written there; wait for it, or name another file";
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
             }
             // Some network file systems do not support locks.
             Ok(()) | Err(TryLockError::Error(_)) => {}
@@ -222,9 +222,10 @@ fn open_exclusive(part: &Path) -> io::Result<File> {
         // Another backup may have finished between the open and the lock. This handle would then
         // refer to its renamed file, so try again.
         let opened = out.metadata()?;
-        let is_there =
-            |named: fs::Metadata| (named.dev(), named.ino()) == (opened.dev(), opened.ino());
-        if fs::metadata(part).is_ok_and(is_there) {
+        let is_same_file = |path_metadata: fs::Metadata| {
+            (path_metadata.dev(), path_metadata.ino()) == (opened.dev(), opened.ino())
+        };
+        if fs::metadata(part).is_ok_and(is_same_file) {
             out.set_len(0)?;
             return Ok(out);
         }
@@ -257,7 +258,7 @@ mod tests {
         let rejected = Target::create(directory.path()).map(|_| ());
         let error = rejected.expect_err("it is no file").to_string();
         assert!(error.contains("name a file in it"), "{error}");
-        assert!(!naming::beside(directory.path(), ".part").exists());
+        assert!(!naming::sibling(directory.path(), ".part").exists());
     }
 
     /// The final rename would replace the pipe with a file. Scripts write to `/dev/stdout`, and
@@ -266,12 +267,12 @@ mod tests {
     fn a_pipe_is_rejected_before_anything_is_copied() {
         let directory = tempfile::tempdir().unwrap();
         let pipe = directory.path().join("pipe");
-        let made = std::process::Command::new("mkfifo").arg(&pipe).status();
-        assert!(made.expect("it is on every system").success());
+        let status = std::process::Command::new("mkfifo").arg(&pipe).status();
+        assert!(status.expect("it is on every system").success());
         let rejected = Target::create(&pipe).map(|_| ());
         let error = rejected.expect_err("it is no file").to_string();
         assert!(error.contains("name a file"), "{error}");
-        assert!(!naming::beside(&pipe, ".part").exists());
+        assert!(!naming::sibling(&pipe, ".part").exists());
     }
 
     /// The link points to the backup disk, even before the first backup exists.
@@ -284,13 +285,13 @@ mod tests {
         );
         fs::create_dir(&disk).expect("the test directory is writable");
         symlink("disk/latest.backup", &link).expect("nothing is there");
-        let place = disk.join("latest.backup");
+        let destination = disk.join("latest.backup");
         for before in [None, Some("an older one")] {
             if let Some(before) = before {
-                fs::write(&place, before).expect("there is room");
+                fs::write(&destination, before).expect("there is room");
             }
             let target = Target::create(&link).expect("a file can be there");
-            assert_eq!((&target.file, &target.place), (&link, &place));
+            assert_eq!((&target.file, &target.destination), (&link, &destination));
             assert_eq!(target.part, disk.join("latest.backup.part"));
         }
     }
@@ -300,7 +301,7 @@ mod tests {
     fn the_partial_file_of_a_killed_backup_is_overwritten() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.backup");
-        fs::write(naming::beside(&file, ".part"), b"half a backup").expect("there is room");
+        fs::write(naming::sibling(&file, ".part"), b"half a backup").expect("there is room");
         let target = Target::create(&file).expect("it is not locked");
         assert_eq!(fs::read(&target.part).expect("it is there"), b"");
     }
@@ -309,7 +310,7 @@ mod tests {
     fn a_file_system_without_directory_sync_does_not_fail_a_complete_backup() {
         let directory = tempfile::tempdir().unwrap();
         let target = Target::create(&directory.path().join("a.backup")).expect("nothing is there");
-        let synced = |kind: io::ErrorKind| target.named(Err(kind.into()));
+        let synced = |kind: io::ErrorKind| target.check_directory_sync(Err(kind.into()));
         // CIFS returns EINVAL.
         assert!(synced(io::ErrorKind::InvalidInput).is_ok());
         assert!(synced(io::ErrorKind::StorageFull).is_err());

@@ -10,7 +10,7 @@ use crate::transport::deadline;
 use crate::transport::frame::Frames;
 use crate::transport::handshake::{CloseReason, Established};
 use crate::transport::responses::Parts;
-use crate::transport::send_queue::{Pushed, SendQueue};
+use crate::transport::send_queue::{PushResult, SendQueue};
 use crate::transport::stats::Counter;
 use consensus_core::{
     GroupId, NodeId, Wire,
@@ -59,7 +59,7 @@ pub(crate) struct ClientConnection {
     version: u8,
     next: AtomicU64,
     /// After this time the connection takes no new calls.
-    retires: Instant,
+    retire_at: Instant,
     /// Signaled if another connection replaces this one before `retires`.
     replaced: Notify,
     /// Whether any call has used the connection.
@@ -69,7 +69,7 @@ pub(crate) struct ClientConnection {
     last_response: AtomicU64,
     pub(super) liveness: Monitor,
     /// When the node was last asked to report each group's leader.
-    asked: Mutex<SortedMap<GroupId, Instant>>,
+    last_leader_queries: Mutex<SortedMap<GroupId, Instant>>,
     /// Pending calls by request ID. `None` once the connection is lost.
     waiting: Mutex<Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>>,
 }
@@ -138,13 +138,13 @@ impl ClientConnection {
             frame_bytes_max: hello.frame_bytes_max as usize,
             version,
             next: AtomicU64::new(1),
-            retires: deadline::within(limits.connection_age),
+            retire_at: deadline::from_now(limits.connection_age),
             replaced: Notify::new(),
             is_used: AtomicBool::new(false),
             started: Instant::now(),
             last_response: AtomicU64::new(0),
             liveness: Monitor::new(),
-            asked: Mutex::default(),
+            last_leader_queries: Mutex::default(),
             waiting: Mutex::new(Some(BTreeMap::new())),
         });
         let epoch = started.queue.attach(send);
@@ -160,7 +160,7 @@ impl ClientConnection {
             tokio::select! {
                 () = task.queue.drain(epoch) => {}
                 refused = task.listen(frames, &directory) => {
-                    tracing::debug!(node = %task.node, why = %refused.why, "connection lost");
+                    tracing::debug!(node = %task.node, why = %refused.reason, "connection lost");
                 }
                 _ = task.connection.closed() => {}
                 () = task.unused() => {}
@@ -183,7 +183,7 @@ impl ClientConnection {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.waiting().is_some() && Instant::now() < self.retires
+        self.waiting().is_some() && Instant::now() < self.retire_at
     }
 
     /// Completes when the connection closes.
@@ -200,7 +200,7 @@ impl ClientConnection {
     /// left open, it would count against the node's connection limit per certificate.
     async fn retired(self: &Arc<Self>) {
         tokio::select! {
-            () = sleep_until(self.retires) => {}
+            () = sleep_until(self.retire_at) => {}
             () = self.replaced.notified() => {}
         }
         // Apart from this task, only callers hold strong references.
@@ -228,30 +228,34 @@ impl ClientConnection {
 
     /// Records that the node has served a call as leader.
     pub(crate) fn note_response(&self) {
-        let at = self.started.elapsed().as_micros() as u64;
-        self.last_response.store(at, Relaxed);
+        let elapsed_us = self.started.elapsed().as_micros() as u64;
+        self.last_response.store(elapsed_us, Relaxed);
     }
 
     /// Whether the node has served any call during the second half of the time since `sent`. If so,
     /// it is slow rather than down.
     pub(crate) fn has_responded_recently(&self, sent: Instant) -> bool {
-        let lately = self.started.elapsed().saturating_sub(sent.elapsed() / 2);
+        let threshold = self.started.elapsed().saturating_sub(sent.elapsed() / 2);
         let last_response = self.last_response.load(Relaxed);
-        last_response > 0 && Duration::from_micros(last_response) >= lately
+        last_response > 0 && Duration::from_micros(last_response) >= threshold
     }
 
     /// Rate-limits leader queries from callers that are waiting on another node. Each response is
     /// the node's full status, and one query is enough: the node then pushes leader changes until
     /// its replica stops.
-    pub(crate) fn may_ask_about(&self, group: GroupId) -> bool {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn may_query_leader(&self, group: GroupId) -> bool {
+        let mut last_queries = self
+            .last_leader_queries
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let before = asked.get(&group);
-        let may = before.is_none_or(|before| now.duration_since(*before) >= LEADER_QUERY_INTERVAL);
-        if may {
-            asked.insert(group, now);
+        let before = last_queries.get(&group);
+        let is_due =
+            before.is_none_or(|before| now.duration_since(*before) >= LEADER_QUERY_INTERVAL);
+        if is_due {
+            last_queries.insert(group, now);
         }
-        may
+        is_due
     }
 
     /// Sends a request, or completes it locally as busy if the backlog is too large.
@@ -275,7 +279,7 @@ impl ClientConnection {
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<PendingResponse<'_>, CallError> {
         let id = self.next.fetch_add(1, Relaxed);
-        let (answer, receiver) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let pending = PendingResponse {
             connection: self,
             id,
@@ -283,7 +287,7 @@ impl ClientConnection {
         };
         if self.queue.unsent() > UNSENT_MAX {
             let busy = Answer::Refused(Refusal::Busy);
-            let _ = answer.send(ClientResponse::to(id, busy));
+            let _ = sender.send(ClientResponse::to(id, busy));
             return Ok(pending);
         }
         let lost = || CallError::Unreachable {
@@ -292,7 +296,7 @@ impl ClientConnection {
         };
         let in_flight = match &mut *self.waiting() {
             Some(waiting) => {
-                waiting.insert(id, answer);
+                waiting.insert(id, sender);
                 waiting.len()
             }
             None => return Err(lost()),
@@ -301,14 +305,18 @@ impl ClientConnection {
             self.liveness.resume();
         }
         let request = request(id);
-        let most = self.frame_bytes_max;
-        match self
-            .queue
-            .push(most, |out, splices| request.encode_spliced(out, splices))
-        {
-            Pushed::Queued { .. } => {}
-            Pushed::Closed => return Err(lost()),
-            Pushed::Oversize(size) => return Err(CallError::TooLarge { size, limit: most }),
+        let max_frame_bytes = self.frame_bytes_max;
+        match self.queue.push(max_frame_bytes, |out, splices| {
+            request.encode_spliced(out, splices)
+        }) {
+            PushResult::Queued { .. } => {}
+            PushResult::Closed => return Err(lost()),
+            PushResult::Oversize(size) => {
+                return Err(CallError::TooLarge {
+                    size,
+                    limit: max_frame_bytes,
+                });
+            }
         }
         if in_flight < BATCH_WRITES_FROM {
             self.queue.flush();
@@ -347,11 +355,11 @@ impl ClientConnection {
                                 continue;
                             }
                             match parts.add(id, left, &bytes).map_err(bad)? {
-                                Some(whole) => whole,
+                                Some(complete) => complete,
                                 None => continue,
                             }
                         }
-                        whole => whole,
+                        complete => complete,
                     };
                     let waiting = &mut *self.waiting();
                     let caller = waiting.as_mut().and_then(|all| all.remove(&response.id()));
@@ -427,22 +435,22 @@ pub(crate) mod tests {
     /// A UDP proxy to a node whose process can be swapped, as after a kill.
     pub(crate) async fn link(mut node: watch::Receiver<SocketAddr>) -> SocketAddr {
         let local = SocketAddr::from(([127, 0, 0, 1], 0));
-        let inside = UdpSocket::bind(local).await.unwrap();
-        let outside = UdpSocket::bind(local).await.unwrap();
-        let address = inside.local_addr().unwrap();
+        let inner_socket = UdpSocket::bind(local).await.unwrap();
+        let outer_socket = UdpSocket::bind(local).await.unwrap();
+        let address = inner_socket.local_addr().unwrap();
         tokio::spawn(async move {
-            let (mut out, mut back) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+            let (mut out, mut inbound) = (vec![0; 1 << 16], vec![0; 1 << 16]);
             let mut client = address;
             while node.has_changed().is_ok() {
                 let now = *node.borrow_and_update();
                 tokio::select! {
-                    Ok((length, from)) = inside.recv_from(&mut out) => {
+                    Ok((length, from)) = inner_socket.recv_from(&mut out) => {
                         client = from;
-                        outside.send_to(&out[..length], now).await.unwrap();
+                        outer_socket.send_to(&out[..length], now).await.unwrap();
                     }
-                    Ok((length, from)) = outside.recv_from(&mut back) => {
+                    Ok((length, from)) = outer_socket.recv_from(&mut inbound) => {
                         if from == now {
-                            inside.send_to(&back[..length], client).await.unwrap();
+                            inner_socket.send_to(&inbound[..length], client).await.unwrap();
                         }
                     }
                     _ = node.changed() => {}
@@ -459,12 +467,12 @@ pub(crate) mod tests {
         let leader = runtime::cluster::<Raft>(1, &Default::default(), &Default::default());
         let leader = leader.unwrap().remove(0);
         let (mut endpoints, mut addresses) = (Vec::new(), BTreeMap::new());
-        let asked = Arc::new(AtomicUsize::new(0));
+        let queries = Arc::new(AtomicUsize::new(0));
         for id in 1..=2 {
             let endpoint = bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
-            let counted = Arc::clone(&asked);
+            let counter = Arc::clone(&queries);
             let inspect = move || {
-                counted.fetch_add(1, SeqCst);
+                counter.fetch_add(1, SeqCst);
                 String::new()
             };
             endpoint.serve_groups(Box::new(String::new));
@@ -483,10 +491,10 @@ pub(crate) mod tests {
                 20 * LEADER_QUERY_INTERVAL,
             )
         });
-        for answer in futures_util::future::join_all(calls).await {
-            assert_eq!(answer, Ok(Answer::Done(Bytes::new())));
+        for response in futures_util::future::join_all(calls).await {
+            assert_eq!(response, Ok(Answer::Done(Bytes::new())));
         }
-        let asked = asked.load(SeqCst);
-        assert!((1..10).contains(&asked), "{asked} times");
+        let queries = queries.load(SeqCst);
+        assert!((1..10).contains(&queries), "{queries} times");
     }
 }

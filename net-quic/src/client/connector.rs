@@ -126,7 +126,7 @@ impl Connector {
         Ok(socket.clone())
     }
 
-    pub(crate) fn ends(&self) -> watch::Receiver<SystemTime> {
+    pub(crate) fn watch_expiry(&self) -> watch::Receiver<SystemTime> {
         self.not_after.subscribe()
     }
 
@@ -152,8 +152,8 @@ impl Connector {
         self.not_after.send_replace(name.not_after);
         *self.revoked.lock().unwrap_or_else(PoisonError::into_inner) = revoked;
         current.clone_from(identity);
-        for known in self.directory.nodes().values() {
-            known.renew();
+        for known_node in self.directory.nodes().values() {
+            known_node.renew();
         }
         Ok(())
     }
@@ -201,54 +201,54 @@ impl Connector {
         node: NodeId,
         until: Instant,
     ) -> Result<Arc<ClientConnection>, CallError> {
-        let known = self.directory.node(node);
-        let known = known.ok_or(CallError::UnknownNode(node))?;
-        if let Some(connection) = known.connection() {
+        let known_node = self.directory.node(node);
+        let known_node = known_node.ok_or(CallError::UnknownNode(node))?;
+        if let Some(connection) = known_node.connection() {
             return Ok(connection);
         }
-        let mut attempt = known.attempt(|ended| {
-            let (connector, known) = (Arc::clone(self), Arc::clone(&known));
+        let mut attempt = known_node.attempt(|result| {
+            let (connector, known_node) = (Arc::clone(self), Arc::clone(&known_node));
             self.runtime.spawn(async move {
-                known.may_begin().await;
-                let connected = connector.attempt(node, &known).await;
+                known_node.may_begin().await;
+                let connected = connector.attempt(node, &known_node).await;
                 match &connected {
-                    Ok(connection) => known.connected(connection, &ended),
-                    Err(why) => known.failed(why),
+                    Ok(connection) => known_node.connected(connection, &result),
+                    Err(error) => known_node.failed(error),
                 }
-                ended.send_replace(Some(connected));
+                result.send_replace(Some(connected));
             });
         });
         let unreachable = |reason: String| CallError::Unreachable { node, reason };
-        let ended = match timeout_at(until, attempt.wait_for(Option::is_some)).await {
-            Ok(Ok(ended)) => ended.clone(),
+        let result = match timeout_at(until, attempt.wait_for(Option::is_some)).await {
+            Ok(Ok(result)) => result.clone(),
             Ok(Err(_)) => None,
-            Err(_) => return Err(unreachable(known.why_absent())),
+            Err(_) => return Err(unreachable(known_node.why_absent())),
         };
-        let ended = ended.unwrap_or_else(|| Err(RUNTIME_ENDED.into()));
-        ended.map_err(unreachable)
+        let result = result.unwrap_or_else(|| Err(RUNTIME_ENDED.into()));
+        result.map_err(unreachable)
     }
 
     async fn attempt(
         &self,
         node: NodeId,
-        known: &KnownNode,
+        known_node: &KnownNode,
     ) -> Result<Arc<ClientConnection>, String> {
-        let addresses = self.names.find(&known.hosts()?).await?;
+        let addresses = self.names.find(&known_node.hosts()?).await?;
         self.show_link();
         let name = dns(self.hello.cluster, node);
         let connected = race::first(addresses, async |address| {
             let connected = self.reach(address, &name).await;
             // Check inside the race: another address may lead to the legitimate node.
             let connected = connected.and_then(|connection| self.check_revoked(connection));
-            connected.map_err(|why| format!("{address}: {why}"))
+            connected.map_err(|error| format!("{address}: {error}"))
         });
-        let connection = connected.await.map_err(|why| why.join("; "))?;
+        let connection = connected.await.map_err(|error| error.join("; "))?;
         let established = handshake::dialled(&connection, &self.hello, &self.limits, node).await;
         let established = established.map_err(|close_reason| {
             // Read the node's close reason first, because closing overwrites it.
-            let told = connection.close_reason().map(|reason| reason.to_string());
-            connection.close(close::CLOSED, close_reason.why.as_bytes());
-            told.unwrap_or(close_reason.why)
+            let close_message = connection.close_reason().map(|reason| reason.to_string());
+            connection.close(close::CLOSED, close_reason.reason.as_bytes());
+            close_message.unwrap_or(close_reason.reason)
         })?;
         let directory = Arc::clone(&self.directory);
         Ok(ClientConnection::start(
@@ -264,7 +264,7 @@ impl Connector {
     /// connections. It does so when too many handshakes are pending, as when all clients reconnect
     /// after a restart.
     async fn reach(&self, address: SocketAddr, name: &str) -> Result<quinn::Connection, String> {
-        let until = deadline::within(self.limits.handshake_deadline);
+        let until = deadline::from_now(self.limits.handshake_deadline);
         let (mut pause, longest) = self.limits.backoff.clone().into_inner();
         let mut jitter = crate::random::generator();
         loop {
@@ -295,20 +295,20 @@ impl Connector {
             connecting.map_err(|error| error.to_string())
         };
         let mut first = begin()?;
-        if let Ok(ended) = timeout(SECOND_HANDSHAKE_DELAY, &mut first).await {
-            return Ok(ended);
+        if let Ok(result) = timeout(SECOND_HANDSHAKE_DELAY, &mut first).await {
+            return Ok(result);
         }
-        let ended = select_ok([first, begin()?]).await;
-        Ok(ended.map(|(connection, _)| connection))
+        let result = select_ok([first, begin()?]).await;
+        Ok(result.map(|(connection, _)| connection))
     }
 
     /// Passes the addresses of the nodes to the emulated links.
     pub(crate) fn show_link(&self) {
         let Some(link) = &self.link else { return };
         let nodes = self.directory.nodes();
-        let addresses = nodes.iter().flat_map(|(node, known)| {
-            let hosts = known.hosts().unwrap_or_default();
-            let addresses = self.names.known(&hosts).into_iter();
+        let addresses = nodes.iter().flat_map(|(node, known_node)| {
+            let hosts = known_node.hosts().unwrap_or_default();
+            let addresses = self.names.cached_addresses(&hosts).into_iter();
             addresses.map(|address| (*node, address))
         });
         link.set_members(addresses);
@@ -339,8 +339,8 @@ mod tests {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
         let (killed, next) = (bind(1, identity.clone()), bind(1, identity));
-        let between = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let (place, node) = watch::channel(between.local_addr().unwrap());
+        let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let (address_tx, node) = watch::channel(relay.local_addr().unwrap());
         let addresses = [(NodeId(1), link(node).await)];
         let limits = Limits {
             handshake_deadline: TIMEOUT,
@@ -348,17 +348,17 @@ mod tests {
         };
         let as_client = ca.issue(Role::Client).unwrap();
         let client = Client::connect(addresses.into(), &as_client, limits, None).unwrap();
-        let dies = async {
+        let relay_then_fail = async {
             let mut packet = vec![0; 1 << 16];
-            let (length, from) = between.recv_from(&mut packet).await.unwrap();
+            let (length, from) = relay.recv_from(&mut packet).await.unwrap();
             let killed = killed.local_address().unwrap();
-            between.send_to(&packet[..length], killed).await.unwrap();
-            let length = between.recv(&mut packet).await.unwrap();
-            between.send_to(&packet[..length], from).await.unwrap();
+            relay.send_to(&packet[..length], killed).await.unwrap();
+            let length = relay.recv(&mut packet).await.unwrap();
+            relay.send_to(&packet[..length], from).await.unwrap();
             next.serve_groups(Box::new(String::new));
-            place.send_replace(next.local_address().unwrap());
+            address_tx.send_replace(next.local_address().unwrap());
         };
-        let (inspected, ()) = tokio::join!(client.inspect(NodeId(1), TIMEOUT), dies);
+        let (inspected, ()) = tokio::join!(client.inspect(NodeId(1), TIMEOUT), relay_then_fail);
         inspected.unwrap();
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct Leader {
     /// The node to try next: the last one to serve a call as leader, or the reported leader.
     preferred: Mutex<Option<NodeId>>,
     /// The newest reported leader and its epoch.
-    led: watch::Sender<(Epoch, Option<NodeId>)>,
+    leadership: watch::Sender<(Epoch, Option<NodeId>)>,
 }
 
 impl Leader {
@@ -43,10 +43,11 @@ impl Leader {
         if owner.0 > 0 && owner != leader {
             return;
         }
-        self.led.send_if_modified(|led| {
-            let is_newer = epoch > led.0 || (epoch == led.0 && led.1.is_none());
+        self.leadership.send_if_modified(|leadership| {
+            let is_newer =
+                epoch > leadership.0 || (epoch == leadership.0 && leadership.1.is_none());
             if is_newer {
-                *led = (epoch, Some(leader));
+                *leadership = (epoch, Some(leader));
                 self.prefer(leader);
             }
             is_newer
@@ -69,32 +70,36 @@ impl Leader {
     /// when the call was sent, so a stale redirect has no effect. Without this, callers would be
     /// sent back to `node` forever in clusters of earlier releases, which do not report leaders.
     pub(crate) fn deposed(&self, node: NodeId, next: NodeId, since: Epoch) {
-        self.led.send_if_modified(|led| {
-            let is_over = *led == (since, Some(node)) && next != node;
-            if is_over {
-                led.1 = None;
+        self.leadership.send_if_modified(|leadership| {
+            let is_deposed = *leadership == (since, Some(node)) && next != node;
+            if is_deposed {
+                leadership.1 = None;
             }
-            is_over
+            is_deposed
         });
     }
 
     /// The epoch of the newest known leader.
     pub(crate) fn epoch(&self) -> Epoch {
-        self.led.borrow().0
+        self.leadership.borrow().0
     }
 
     /// The newest reported leader.
     pub(crate) fn node(&self) -> Option<NodeId> {
-        self.led.borrow().1
+        self.leadership.borrow().1
     }
 
     /// Waits until a node other than `node` leads in an epoch after `since`.
-    pub(crate) async fn led_by_another(&self, node: NodeId, since: Epoch) -> NodeId {
-        let mut led = self.led.subscribe();
+    pub(crate) async fn wait_for_other_leader(&self, node: NodeId, since: Epoch) -> NodeId {
+        let mut leadership = self.leadership.subscribe();
         let is_other = |(epoch, leader): &(Epoch, Option<NodeId>)| {
             *epoch > since && leader.is_some_and(|leader| leader != node)
         };
-        match led.wait_for(is_other).await.map(|led| led.1) {
+        match leadership
+            .wait_for(is_other)
+            .await
+            .map(|leadership| leadership.1)
+        {
             Ok(Some(leader)) => leader,
             _ => std::future::pending().await,
         }
@@ -122,7 +127,7 @@ pub(crate) struct KnownNode {
 #[derive(Debug, Default)]
 struct Failures {
     /// The last attempt's error.
-    why: Option<String>,
+    last_error: Option<String>,
     /// Whether that failure has yet to trigger a backoff.
     is_new: bool,
     /// Earliest start of the next attempt.
@@ -185,23 +190,23 @@ impl KnownNode {
         if let Some(in_flight) = in_flight {
             return in_flight.clone();
         }
-        let (ended, begun) = watch::channel(None);
-        *attempt = Some(begun.clone());
+        let (result_tx, result_rx) = watch::channel(None);
+        *attempt = Some(result_rx.clone());
         drop(attempt);
-        begin(ended);
-        begun
+        begin(result_tx);
+        result_rx
     }
 
     /// Records why a connection attempt failed.
-    pub(crate) fn failed(&self, why: &str) {
+    pub(crate) fn failed(&self, reason: &str) {
         let mut failures = lock(&self.failures);
-        (failures.why, failures.is_new) = (Some(why.to_owned()), true);
+        (failures.last_error, failures.is_new) = (Some(reason.to_owned()), true);
     }
 
     /// Explains why there is no connection, based on the last failed attempt.
     pub(crate) fn why_absent(&self) -> String {
-        let why = lock(&self.failures).why.clone();
-        why.unwrap_or_else(|| "no connection in time".into())
+        let reason = lock(&self.failures).last_error.clone();
+        reason.unwrap_or_else(|| "no connection in time".into())
     }
 
     /// If the last attempt failed, delays the next one for all callers, with exponential backoff.
@@ -229,7 +234,7 @@ impl KnownNode {
     /// The connection, unless it is lost or too old.
     pub(crate) fn connection(&self) -> Option<Arc<ClientConnection>> {
         let connection = lock(&self.connection).upgrade();
-        connection.filter(|one| one.is_open())
+        connection.filter(|open_connection| open_connection.is_open())
     }
 
     /// Makes the next call reconnect. An existing connection or attempt serves only the callers
@@ -254,11 +259,11 @@ impl KnownNode {
     pub(crate) fn connected(
         &self,
         connection: &Arc<ClientConnection>,
-        by: &watch::Sender<Connected>,
+        sender: &watch::Sender<Connected>,
     ) {
         *lock(&self.failures) = Failures::default();
         let mut attempt = lock(&self.attempt);
-        let is_ours = |attempt: &watch::Receiver<_>| attempt.same_channel(&by.subscribe());
+        let is_ours = |attempt: &watch::Receiver<_>| attempt.same_channel(&sender.subscribe());
         if attempt.as_ref().is_some_and(is_ours) {
             // The attempt's result holds a strong reference, which would keep the connection open.
             *attempt = None;
@@ -285,21 +290,21 @@ impl Directory {
 
     /// Sets a node's configured address. A connection to the old address closes after its last
     /// call.
-    pub(crate) fn tell(&self, node: NodeId, address: ConfiguredAddress) {
-        let known = self.enter(node);
-        let mut addresses = lock(&known.addresses);
+    pub(crate) fn set_configured_address(&self, node: NodeId, address: ConfiguredAddress) {
+        let known_node = self.enter(node);
+        let mut addresses = lock(&known_node.addresses);
         let address = Some(address);
         if addresses.configured != address {
             addresses.configured = address;
             drop(addresses);
-            known.renew();
+            known_node.renew();
         }
     }
 
     /// Adds a configured address, keeping the node's other addresses and its connection.
     pub(crate) fn add(&self, node: NodeId, host: HostAddress) {
-        let known = self.enter(node);
-        let mut addresses = lock(&known.addresses);
+        let known_node = self.enter(node);
+        let mut addresses = lock(&known_node.addresses);
         if !addresses.added.contains(&host) {
             addresses.added.push(host);
         }
@@ -322,15 +327,15 @@ impl Directory {
             let first = GroupId::default();
             let has_others = lock(&self.leaders).keys().any(|group| *group != first);
             let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
-            nodes.retain(|node, known| {
-                let addresses = lock(&known.addresses);
+            nodes.retain(|node, known_node| {
+                let addresses = lock(&known_node.addresses);
                 let is_configured = addresses.configured.is_some() || !addresses.added.is_empty();
                 drop(addresses);
-                let stays = has_others || is_configured || view.members.contains_key(node);
-                if !stays {
-                    known.renew();
+                let is_retained = has_others || is_configured || view.members.contains_key(node);
+                if !is_retained {
+                    known_node.renew();
                 }
-                stays
+                is_retained
             });
         }
         drop(members);
@@ -387,9 +392,9 @@ mod tests {
             boot: Boot(1),
         });
         leader.learn(epoch, NodeId(1));
-        assert_eq!(*leader.led.borrow(), (Epoch::ZERO, None));
+        assert_eq!(*leader.leadership.borrow(), (Epoch::ZERO, None));
         leader.learn(epoch, NodeId(2));
-        assert_eq!(*leader.led.borrow(), (epoch, Some(NodeId(2))));
+        assert_eq!(*leader.leadership.borrow(), (epoch, Some(NodeId(2))));
     }
 
     /// The redirect may have been in flight while the node was elected, and no node reports the
@@ -400,23 +405,23 @@ mod tests {
         leader.learn(Epoch::of_term(4), node);
         leader.deposed(node, NodeId(1), Epoch::of_term(3));
         leader.deposed(node, node, Epoch::of_term(4));
-        assert_eq!(*leader.led.borrow(), (Epoch::of_term(4), Some(node)));
+        assert_eq!(*leader.leadership.borrow(), (Epoch::of_term(4), Some(node)));
         leader.deposed(node, NodeId(1), Epoch::of_term(4));
-        assert_eq!(*leader.led.borrow(), (Epoch::of_term(4), None));
+        assert_eq!(*leader.leadership.borrow(), (Epoch::of_term(4), None));
     }
 
     /// Otherwise clients would wait up to a second for a restarted leader.
     #[tokio::test]
     async fn node_is_deferred_after_a_rejection_and_not_while_it_is_silent() {
-        let (known, minute) = (KnownNode::default(), Duration::from_secs(60));
-        let may_begin = || known.may_begin().now_or_never().is_some();
-        known.put_off(minute..=minute);
+        let (known_node, minute) = (KnownNode::default(), Duration::from_secs(60));
+        let may_begin = || known_node.may_begin().now_or_never().is_some();
+        known_node.put_off(minute..=minute);
         assert!(may_begin());
-        known.failed("too many clients");
-        known.put_off(minute..=minute);
+        known_node.failed("too many clients");
+        known_node.put_off(minute..=minute);
         assert!(!may_begin());
         // The node may be a different process now.
-        known.renew();
+        known_node.renew();
         assert!(may_begin());
     }
 
@@ -439,7 +444,7 @@ mod tests {
     fn with_initial_members() -> Directory {
         let directory = Directory::default();
         for node in 1..=3 {
-            directory.tell(NodeId(node), Ok(host(node)));
+            directory.set_configured_address(NodeId(node), Ok(host(node)));
         }
         directory
     }

@@ -151,8 +151,8 @@ impl Client {
         let group = self.group;
         let is_first = group == GroupId::default();
         if !is_first && connection.version() < GROUPS_SINCE {
-            let why = format!("node {node} runs a release that supports only one group");
-            return Err(CallError::Denied(why));
+            let reason = format!("node {node} runs a release that supports only one group");
+            return Err(CallError::Denied(reason));
         }
         Ok(move |id| match request(id) {
             request if is_first => request,
@@ -188,8 +188,8 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = LeaderRequest::Call(client, sequence, body);
-        answer(self.send(node, timeout, |id| what.request(id)).await?)
+        let request = LeaderRequest::Call(client, sequence, body);
+        into_answer(self.send(node, timeout, |id| request.request(id)).await?)
     }
 
     /// Sends a query to one node, without retrying. A query is a body for which the service's
@@ -230,8 +230,8 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = LeaderRequest::Call(client, sequence, body);
-        self.route(timeout, what, ResendPolicy::Never).await
+        let request = LeaderRequest::Call(client, sequence, body);
+        self.route(timeout, request, ResendPolicy::Never).await
     }
 
     /// One attempt of a session's call. Fails as soon as another node is known to lead, so that the
@@ -243,12 +243,12 @@ impl Client {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = LeaderRequest::Call(client, sequence, body);
+        let request = LeaderRequest::Call(client, sequence, body);
         let policy = match client {
             session::QUERY_CLIENT => ResendPolicy::Query,
             _ => ResendPolicy::Once,
         };
-        self.route(timeout, what, policy).await
+        self.route(timeout, request, policy).await
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
@@ -256,7 +256,7 @@ impl Client {
     }
 
     /// Whether a node has reported a leader, which means that it will also report the next one.
-    pub(crate) fn is_told_of_leaders(&self) -> bool {
+    pub(crate) fn receives_leader_updates(&self) -> bool {
         self.leader.epoch() > Epoch::ZERO
     }
 
@@ -304,11 +304,11 @@ impl Client {
     pub async fn manage_at(
         &self,
         node: NodeId,
-        what: Manage,
+        request: Manage,
         timeout: Duration,
     ) -> Result<Answer, CallError> {
-        let what = LeaderRequest::Manage(what);
-        answer(self.send(node, timeout, |id| what.request(id)).await?)
+        let request = LeaderRequest::Manage(request);
+        into_answer(self.send(node, timeout, |id| request.request(id)).await?)
     }
 
     /// The node after `node` in ID order, wrapping around.
@@ -318,23 +318,23 @@ impl Client {
     }
 
     /// Sends a backup request to a node.
-    pub(crate) async fn ask_for_backup(
+    pub(crate) async fn request_backup(
         &self,
         node: NodeId,
         timeout: Duration,
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<Bytes, CallError> {
-        let until = deadline::within(timeout);
+        let until = deadline::from_now(timeout);
         let connection = self.inner.connector.connect(node, until).await?;
         if connection.version() < BACKUPS_SINCE {
-            let why = format!(
+            let reason = format!(
                 "node {node} runs a release without backups: upgrade it, or name an upgraded node"
             );
-            return Err(CallError::Denied(why));
+            return Err(CallError::Denied(reason));
         }
         let response = connection.send(self.naming(&connection, node, request)?)?;
         let response = timeout_at(until, response).await;
-        match answer(response.unwrap_or(Err(CallError::Timeout))?)? {
+        match into_answer(response.unwrap_or(Err(CallError::Timeout))?)? {
             Answer::Done(result) => Ok(result),
             Answer::Refused(refusal) => Err(CallError::Denied(refusal.to_string())),
             Answer::Unknown => Err(CallError::Timeout),
@@ -347,7 +347,7 @@ impl Client {
         timeout: Duration,
         request: impl FnOnce(u64) -> ClientRequest,
     ) -> Result<ClientResponse, CallError> {
-        let until = deadline::within(timeout);
+        let until = deadline::from_now(timeout);
         let connection = self.inner.connector.connect(node, until).await?;
         let response = connection.send(self.naming(&connection, node, request)?)?;
         timeout_at(until, response)
@@ -358,12 +358,12 @@ impl Client {
 
 /// Routes requests to the leader. Requires an operator certificate.
 impl Management for Client {
-    async fn manage(&self, what: Manage, within: Duration) -> Answer {
+    async fn manage(&self, request: Manage, timeout: Duration) -> Answer {
         match self
-            .route(within, LeaderRequest::Manage(what), ResendPolicy::Never)
+            .route(timeout, LeaderRequest::Manage(request), ResendPolicy::Never)
             .await
         {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) if error.is_unknown() => Answer::Unknown,
             Err(CallError::Denied(_)) => Answer::Refused(Refusal::Unmanaged),
             Err(_) => Answer::Refused(Refusal::NotLeader(None)),
@@ -371,7 +371,7 @@ impl Management for Client {
     }
 }
 
-fn answer(response: ClientResponse) -> Result<Answer, CallError> {
+fn into_answer(response: ClientResponse) -> Result<Answer, CallError> {
     match response {
         ClientResponse::Done { result, .. } => Ok(Answer::Done(result)),
         ClientResponse::Refused { reason, .. } => Ok(Answer::Refused(reason.0)),

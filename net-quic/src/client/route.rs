@@ -6,7 +6,7 @@
 
 use super::liveness::{self, Liveness, PERIOD_MIN as SILENCE};
 use super::nearest::Preference;
-use super::{Client, answer};
+use super::{Client, into_answer};
 use crate::client::connection::{ClientConnection, PendingResponse};
 use crate::client::directory::Directory;
 use crate::error::CallError;
@@ -59,7 +59,10 @@ impl LeaderRequest {
                 sequence,
                 body,
             },
-            Self::Manage(what) => ClientRequest::Manage { id, what },
+            Self::Manage(operation) => ClientRequest::Manage {
+                id,
+                what: operation,
+            },
         }
     }
 }
@@ -84,22 +87,22 @@ struct Hints {
 }
 
 impl Hints {
-    /// Returns the node to try after `at` redirected to `hint`. Each time the redirects form a
+    /// Returns the node to try after `target` redirected to `hint`. Each time the redirects form a
     /// cycle, takes a detour to a different node.
-    fn next(&mut self, at: NodeId, hint: NodeId, directory: &Directory) -> NodeId {
-        if !self.followed.contains(&(at, hint)) {
-            self.followed.push((at, hint));
+    fn next(&mut self, target: NodeId, hint: NodeId, directory: &Directory) -> NodeId {
+        if !self.followed.contains(&(target, hint)) {
+            self.followed.push((target, hint));
             return hint;
         }
         self.followed.clear();
         *self
             .detour
-            .insert(directory.after(self.detour.unwrap_or(at)))
+            .insert(directory.after(self.detour.unwrap_or(target)))
     }
 }
 
 /// Guard for a call that is waiting for a node's response.
-struct Waiting<'a> {
+struct PendingCall<'a> {
     client: &'a Client,
     node: NodeId,
     connection: &'a ClientConnection,
@@ -107,7 +110,7 @@ struct Waiting<'a> {
     has_ended: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingCall<'_> {
     /// If the caller cancels a call to an unresponsive node before it times out, moves the client
     /// on to another node. Otherwise later callers would wait for the same node.
     fn drop(&mut self) {
@@ -124,8 +127,8 @@ impl Client {
     pub(super) async fn route(
         &self,
         timeout: Duration,
-        what: LeaderRequest,
-        repeats: ResendPolicy,
+        operation: LeaderRequest,
+        resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let mut now = Instant::now();
         let until = deadline::after(now, timeout);
@@ -137,28 +140,28 @@ impl Client {
         let mut unreached = None;
         let mut hints = Hints::default();
         let leader = &*self.leader;
-        let mut node = self.first_target(repeats);
-        while let Some(wanted) = node.filter(|_| now < until) {
+        let mut node = self.first_target(resend_policy);
+        while let Some(preferred) = node.filter(|_| now < until) {
             let since = leader.epoch();
-            let reached = match self.usable_connection(wanted, repeats) {
-                Some(connection) => Ok((wanted, connection)),
+            let connected = match self.usable_connection(preferred, resend_policy) {
+                Some(connection) => Ok((preferred, connection)),
                 None => {
-                    let reached = tokio::select! {
+                    let connected = tokio::select! {
                         biased;
-                        reached = self.connect_from(wanted, until, repeats) => reached,
+                        reached = self.connect_from(preferred, until, resend_policy) => reached,
                         // Nothing has been sent yet, so the new leader can be tried immediately.
-                        next = leader.led_by_another(wanted, since).boxed() => {
-                            self.suspend_nearest(wanted);
+                        next = leader.wait_for_other_leader(preferred, since).boxed() => {
+                            self.suspend_nearest(preferred);
                             (node, absent, now) = (Some(next), None, Instant::now());
                             continue;
                         }
                     };
                     now = Instant::now();
-                    reached
+                    connected
                 }
             };
-            let (at, connection) = match reached {
-                Ok(reached) => reached,
+            let (target, connection) = match connected {
+                Ok(connected) => connected,
                 Err(error) => {
                     failed = error;
                     sleep_until(until.min(Instant::now() + PAUSE)).await;
@@ -166,108 +169,113 @@ impl Client {
                     continue;
                 }
             };
-            if at != wanted {
+            if target != preferred {
                 // Otherwise the unresponsive node would be tried first whenever its substitute is
                 // not the leader.
-                leader.turn(wanted, at);
-                self.suspend_nearest(wanted);
-                unreached = Some(wanted);
-            } else if unreached == Some(at) {
+                leader.turn(preferred, target);
+                self.suspend_nearest(preferred);
+                unreached = Some(preferred);
+            } else if unreached == Some(target) {
                 unreached = None;
             }
             if now >= until {
                 // A request sent now would time out, and its outcome would be unknown.
-                if at != wanted {
-                    absent = directory.node(wanted).map(|known| (wanted, known));
+                if target != preferred {
+                    absent = directory
+                        .node(preferred)
+                        .map(|known_node| (preferred, known_node));
                 }
                 break;
             }
-            let request = |id| what.clone().request(id);
+            let request = |id| operation.clone().request(id);
             let sent = now;
-            let mut waiting = Waiting {
+            let mut waiting = PendingCall {
                 client: self,
-                node: at,
+                node: target,
                 connection: &connection,
                 sent,
                 has_ended: false,
             };
-            let asked = self.ask(&waiting, request, until, repeats).await;
+            let result = self
+                .call_presumed_leader(&waiting, request, until, resend_policy)
+                .await;
             waiting.has_ended = true;
             absent = None;
-            let next = match asked {
+            let next = match result {
                 Ok(Answer::Refused(refusal)) => match refusal {
                     Refusal::NotLeader(Some(hint)) if directory.node(hint).is_some() => {
-                        leader.deposed(at, hint, since);
+                        leader.deposed(target, hint, since);
                         leader.prefer(hint);
-                        if let Some(preference) = self.preference(at, repeats) {
+                        if let Some(preference) = self.preference(target, resend_policy) {
                             preference.on_redirect();
                         }
                         if unreached == Some(hint)
-                            && let Some(known) = directory.node(hint)
+                            && let Some(known_node) = directory.node(hint)
                         {
-                            if hint == wanted {
-                                known.put_off(PAUSE..=PAUSE_MAX);
+                            if hint == preferred {
+                                known_node.put_off(PAUSE..=PAUSE_MAX);
                             }
-                            absent = Some((hint, known));
+                            absent = Some((hint, known_node));
                         }
-                        hints.next(at, hint, directory)
+                        hints.next(target, hint, directory)
                     }
                     // Connecting to the leader merely took longer than connecting to a node without
                     // a replica.
                     Refusal::NotLeader(None)
-                        if at != wanted && self.usable_connection(wanted, repeats).is_some() =>
+                        if target != preferred
+                            && self.usable_connection(preferred, resend_policy).is_some() =>
                     {
-                        leader.prefer(wanted);
-                        wanted
+                        leader.prefer(preferred);
+                        preferred
                     }
-                    Refusal::NotLeader(_) | Refusal::ShuttingDown => self.leave(at),
+                    Refusal::NotLeader(_) | Refusal::ShuttingDown => self.leave(target),
                     // A node that has lost its quorum also reports busy, because all its calls are
                     // stuck. Move on if it has served none recently.
                     Refusal::Busy
                         if !connection
                             .has_responded_recently(sent.checked_sub(BUSY).unwrap_or(sent)) =>
                     {
-                        self.leave(at);
+                        self.leave(target);
                         return Ok(Answer::Refused(refusal));
                     }
                     Refusal::DiskFull => {
                         // A node reports a full disk before it checks for leadership, and another
                         // node may have space.
-                        self.leave(at);
+                        self.leave(target);
                         return Ok(Answer::Refused(refusal));
                     }
                     other => return Ok(Answer::Refused(other)),
                 },
-                Ok(answer) => {
+                Ok(response) => {
                     connection.note_response();
-                    match (self.preference(at, repeats), &what) {
+                    match (self.preference(target, resend_policy), &operation) {
                         // Some nodes open a session and then redirect its commands.
                         (Some(_), LeaderRequest::Call(_, Sequence(0), _)) => {}
                         // The nearest node need not be the leader, which other callers look for.
                         (Some(preference), _) => preference.on_response(),
-                        (None, _) => leader.prefer(at),
+                        (None, _) => leader.prefer(target),
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(error @ CallError::Unreachable { .. }) => {
                     failed = error;
-                    self.leave(at)
+                    self.leave(target)
                 }
                 Err(error) => {
                     // Stay with a leader that is only slow: being redirected back by the other
                     // nodes would slow it further.
-                    let is_gone = match error {
+                    let is_unreachable = match error {
                         CallError::Timeout => !connection.has_responded_recently(sent),
                         CallError::Disconnected(_) => true,
                         _ => false,
                     };
-                    if is_gone {
-                        self.leave(at);
+                    if is_unreachable {
+                        self.leave(target);
                     }
                     return Err(error);
                 }
             };
-            if next <= at {
+            if next <= target {
                 // All nodes were tried, or a redirect led back to an earlier node. Give the
                 // election time to finish.
                 sleep_until(until.min(Instant::now() + PAUSE)).await;
@@ -275,8 +283,8 @@ impl Client {
             (node, now) = (Some(next), Instant::now());
         }
         // The call was not executed: any attempt with an unknown outcome has returned above.
-        if let Some((node, known)) = absent {
-            let reason = known.why_absent();
+        if let Some((node, known_node)) = absent {
+            let reason = known_node.why_absent();
             return Err(CallError::Unreachable { node, reason });
         }
         match failed {
@@ -333,14 +341,14 @@ impl Client {
         policy: ResendPolicy,
     ) -> Option<Arc<ClientConnection>> {
         self.connection(node)
-            .filter(|connection| !self.avoids(node, connection, policy))
+            .filter(|connection| !self.should_avoid(node, connection, policy))
     }
 
-    /// Returns a connection to `wanted`, or to a later node if `wanted` is unresponsive. Any node
+    /// Returns a connection to `preferred`, or to a later node if `preferred` is unresponsive. Any node
     /// can redirect to the leader.
     fn connect_from(
         &self,
-        wanted: NodeId,
+        preferred: NodeId,
         until: Instant,
         policy: ResendPolicy,
     ) -> BoxFuture<'_, Result<(NodeId, Arc<ClientConnection>), CallError>> {
@@ -349,8 +357,9 @@ impl Client {
             let mut nodes: Vec<_> = self.nodes().collect();
             nodes.sort_by_cached_key(|node| {
                 let connection = self.connection(*node);
-                let is_avoided = connection.is_some_and(|open| self.avoids(*node, &open, policy));
-                (is_avoided, *node < wanted, *node)
+                let is_avoided =
+                    connection.is_some_and(|open| self.should_avoid(*node, &open, policy));
+                (is_avoided, *node < preferred, *node)
             });
             let connected = race::first(nodes, async |node| {
                 let connection = connector.connect(node, until).await?;
@@ -359,40 +368,41 @@ impl Client {
             connected
                 .await
                 .map_err(|mut failures| match failures.len() {
-                    0 => CallError::UnknownNode(wanted),
+                    0 => CallError::UnknownNode(preferred),
                     _ => failures.swap_remove(0),
                 })
         })
     }
 
     /// Sends a request to the presumed leader.
-    async fn ask(
+    async fn call_presumed_leader(
         &self,
-        call: &Waiting<'_>,
+        call: &PendingCall<'_>,
         request: impl FnOnce(u64) -> ClientRequest,
         until: Instant,
-        repeats: ResendPolicy,
+        resend_policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
-        let (node, connection, asked) = (call.node, call.connection, call.sent);
+        let (node, connection, sent_at) = (call.node, call.connection, call.sent);
         let since = self.leader.epoch();
         let request = self.naming(connection, node, request)?;
         let mut response = connection.send(request)?;
-        let mut silent = asked;
+        let mut silent = sent_at;
         // If earlier calls have found the node unresponsive, the next leader may be reported at any moment.
         if !connection.liveness.is_suspect() {
-            if let Ok(response) = timeout_at(until.min(asked + SILENCE), &mut response).await {
-                return answer(response?);
+            if let Ok(response) = timeout_at(until.min(sent_at + SILENCE), &mut response).await {
+                return into_answer(response?);
             }
             silent += liveness::period(connection.round_trip());
         }
-        Box::pin(self.await_late_response(call, response, since, silent..until, repeats)).await
+        Box::pin(self.await_late_response(call, response, since, silent..until, resend_policy))
+            .await
     }
 
     /// Waits for a response that is overdue. During `search`, connects to other nodes so that they
     /// can report a leader after the epoch `since`.
     async fn await_late_response(
         &self,
-        call: &Waiting<'_>,
+        call: &PendingCall<'_>,
         mut response: PendingResponse<'_>,
         since: Epoch,
         search: Range<Instant>,
@@ -404,8 +414,8 @@ impl Client {
             sleep_until(silent).await;
             // If the node has restarted, this packet makes the new process reset the connection.
             // Nothing else would be sent for a while.
-            self.ask_about_leader(connection, node);
-            self.ask_others(node, connection, until).await
+            self.query_leader(connection, node);
+            self.watch_other_nodes(node, connection, until).await
         };
         let changed = async {
             let misrouted = async {
@@ -421,7 +431,7 @@ impl Client {
             };
             let next = tokio::select! {
                 biased;
-                next = self.leader.led_by_another(node, since) => next,
+                next = self.leader.wait_for_other_leader(node, since) => next,
                 next = misrouted => next,
             };
             self.leader.turn(node, next);
@@ -434,7 +444,7 @@ impl Client {
         tokio::select! {
             biased;
             response = timeout_at(until, &mut response) => match response {
-                Ok(response) => answer(response?),
+                Ok(response) => into_answer(response?),
                 Err(_) => Err(CallError::Timeout),
             },
             to = changed => Err(CallError::LeaderChanged { from: node, to }),
@@ -451,7 +461,7 @@ impl Client {
     fn other_known_leader(&self, node: NodeId, until: Instant) -> BoxFuture<'_, NodeId> {
         Box::pin(async move {
             loop {
-                let leader = self.leader.led_by_another(node, Epoch::ZERO).await;
+                let leader = self.leader.wait_for_other_leader(node, Epoch::ZERO).await;
                 match self.inner.connector.connect(leader, until).await {
                     Ok(_) => return leader,
                     // The leader may still be starting.
@@ -464,8 +474,8 @@ impl Client {
     /// Prompts a node to report the leader; for groups other than group 0 it does so only after a
     /// request names the group. This also detects a dead connection, because a restarted process
     /// resets connections that it does not know.
-    fn ask_about_leader(&self, connection: &ClientConnection, node: NodeId) {
-        if connection.may_ask_about(self.group)
+    fn query_leader(&self, connection: &ClientConnection, node: NodeId) {
+        if connection.may_query_leader(self.group)
             && let Ok(inspect) = self.naming(connection, node, |id| ClientRequest::Inspect { id })
         {
             // The response is not needed: the node pushes the leader report separately.
@@ -475,19 +485,19 @@ impl Client {
 
     /// Keeps connections to nodes other than `node`, so that they report the leader. Starts with a
     /// few, and adds more while none is reachable or `node` is silent.
-    fn ask_others<'a>(
+    fn watch_other_nodes<'a>(
         &'a self,
         node: NodeId,
-        called: &'a ClientConnection,
+        call_connection: &'a ClientConnection,
         until: Instant,
     ) -> BoxFuture<'a, Infallible> {
-        Box::pin(self.keep_witnesses(node, called, until))
+        Box::pin(self.keep_witnesses(node, call_connection, until))
     }
 
     async fn keep_witnesses(
         &self,
         node: NodeId,
-        called: &ClientConnection,
+        call_connection: &ClientConnection,
         until: Instant,
     ) -> Infallible {
         let mut others: Vec<_> = self.nodes().filter(|other| *other != node).collect();
@@ -501,7 +511,7 @@ impl Client {
                     sleep(SILENCE).await;
                     continue;
                 };
-                self.ask_about_leader(&connection, other);
+                self.query_leader(&connection, other);
                 // Hold the connection until it is lost: a replaced connection closes when no call
                 // holds it.
                 if timeout(STABLE_CONNECTION, connection.lost()).await.is_err() {
@@ -516,10 +526,10 @@ impl Client {
             }
         };
         let mut witnesses = FuturesUnordered::new();
-        for few in others.chunks(WITNESSES) {
-            witnesses.extend(few.iter().copied().map(&witness));
-            let asked = Instant::now();
-            if let Ok(Some(never)) = timeout_at(asked + SILENCE, witnesses.next()).await {
+        for batch in others.chunks(WITNESSES) {
+            witnesses.extend(batch.iter().copied().map(&witness));
+            let sent_at = Instant::now();
+            if let Ok(Some(never)) = timeout_at(sent_at + SILENCE, witnesses.next()).await {
                 return never;
             }
             // Any member of group 0 knows its leader. For other groups, these nodes may have no
@@ -529,7 +539,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     Some(never) = witnesses.next() => return never,
-                    () = called.liveness.wait_for(|state| state == Liveness::Silent) => {}
+                    () = call_connection.liveness.wait_for(|state| state == Liveness::Silent) => {}
                 }
             }
         }
@@ -568,7 +578,9 @@ mod tests {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let bind = |id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
         let endpoints: Vec<_> = (1..=count).map(bind).collect();
-        let addresses = endpoints.iter().map(|one| one.local_address().unwrap());
+        let addresses = endpoints
+            .iter()
+            .map(|endpoint| endpoint.local_address().unwrap());
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Client).unwrap();
         let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
@@ -595,9 +607,9 @@ mod tests {
     }
 
     /// Gives every call the same response.
-    struct Answers(Answer);
+    struct FixedResponse(Answer);
 
-    impl Gateway for Answers {
+    impl Gateway for FixedResponse {
         async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
             self.0.clone()
         }
@@ -612,11 +624,11 @@ mod tests {
         for is_old_leader_up in [true, false] {
             let (mut nodes, client) = nodes(5);
             let responses = [None, Some(1), Some(1), Some(5)].map(hint);
-            for (node, answer) in nodes
+            for (node, response) in nodes
                 .iter()
                 .zip(responses.into_iter().chain([done.clone()]))
             {
-                node.serve(Answers(answer), String::new);
+                node.serve(FixedResponse(response), String::new);
             }
             if !is_old_leader_up {
                 nodes.remove(0).end().await;
@@ -644,14 +656,14 @@ mod tests {
 
     /// Regression test: the client waited for a full attempt timeout.
     #[tokio::test]
-    async fn a_client_hears_of_the_next_leader_from_a_node_that_was_killed_and_started_again() {
+    async fn a_client_learns_the_next_leader_from_a_restarted_node() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
         let killed = bind(1, identity.clone());
         killed.serve(Silent, String::new);
         let silent = bind(2, ca.issue(Role::Node(NodeId(2))).unwrap());
         silent.serve(Silent, String::new);
-        let (place, node) = watch::channel(killed.local_address().unwrap());
+        let (address_tx, node) = watch::channel(killed.local_address().unwrap());
         let addresses = [
             (NodeId(1), link(node).await),
             (NodeId(2), silent.local_address().unwrap()),
@@ -668,7 +680,7 @@ mod tests {
         let leader = runtime::cluster::<Raft>(1, &protocol, &options).unwrap();
         next.serve(Silent, String::new);
         next.follow_leader(leader[0].watch().led());
-        place.send_replace(next.local_address().unwrap());
+        address_tx.send_replace(next.local_address().unwrap());
         client.leader.prefer(NodeId(2));
         let (from, to) = (NodeId(2), NodeId(1));
         let moved = CallError::LeaderChanged { from, to };

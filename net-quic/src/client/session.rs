@@ -53,7 +53,7 @@ pub struct Session {
     /// does not deduplicate.
     pub(crate) is_unknown: bool,
     /// Whether the service deduplicates retried calls.
-    remembers: bool,
+    deduplicates: bool,
     /// How long a call is retried before the session gives up.
     pub patience: Duration,
 }
@@ -167,10 +167,10 @@ impl Client {
     pub async fn session_with(&self, options: SessionOptions) -> Result<Session, SessionError> {
         let id = ClientId(u128::from_le_bytes(random::bytes()?));
         let mut session = Session::unopened(self, id, options);
-        let until = deadline::within(options.timeout);
+        let until = deadline::from_now(options.timeout);
         let mut is_unknown = false;
-        let opened = session.ask(Sequence(0), Bytes::new(), until, &mut is_unknown);
-        session.remembers =
+        let opened = session.send_with_retries(Sequence(0), Bytes::new(), until, &mut is_unknown);
+        session.deduplicates =
             opened.await? != REMEMBERS_NO_CALLS || NodeBug::RepeatedCall.is_planted();
         Ok(session)
     }
@@ -200,10 +200,10 @@ impl Client {
         options: SessionOptions,
     ) -> Result<Bytes, SessionError> {
         let session = Session::unopened(self, QUERY_CLIENT, options);
-        let until = deadline::within(options.timeout);
+        let until = deadline::from_now(options.timeout);
         let mut is_unknown = false;
         // Any sequence number except 0, which opens a session.
-        let read = session.ask(Sequence(1), query, until, &mut is_unknown);
+        let read = session.send_with_retries(Sequence(1), query, until, &mut is_unknown);
         read.await
     }
 }
@@ -218,7 +218,7 @@ impl Session {
             attempt: options.attempt,
             has_expired: false,
             is_unknown: false,
-            remembers: true,
+            deduplicates: true,
             patience: options.timeout,
         }
     }
@@ -243,7 +243,7 @@ impl Session {
             if is_late {
                 self.begin();
             }
-            let until = deadline::within(self.patience);
+            let until = deadline::from_now(self.patience);
             self.execute(body, until).await
         }
     }
@@ -267,7 +267,7 @@ impl Session {
             // The last call belonged to another user of the pool, or there was none.
             self.begin();
         }
-        let until = deadline::within(self.patience);
+        let until = deadline::from_now(self.patience);
         self.execute(body.into(), until).await
     }
 
@@ -279,21 +279,23 @@ impl Session {
     ) -> Result<Bytes, SessionError> {
         // Mark the outcome as unknown up front, in case this future is dropped.
         let mut is_unknown = std::mem::replace(&mut self.is_unknown, true);
-        if is_unknown && !self.remembers {
+        if is_unknown && !self.deduplicates {
             // Not `Unknown`, because callers respond to that by retrying.
             return Err(SessionError::Refused(Refusal::SessionExpired));
         }
         let sequence = Sequence(self.next - 1);
-        let result = self.ask(sequence, body, until, &mut is_unknown).await;
+        let result = self
+            .send_with_retries(sequence, body, until, &mut is_unknown)
+            .await;
         let is_done = matches!(result, Ok(_) | Err(SessionError::AnswerTooLong { .. }));
-        self.is_unknown = is_unknown || (is_done && !self.remembers);
+        self.is_unknown = is_unknown || (is_done && !self.deduplicates);
         self.has_expired |= matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
         result
     }
 
     /// Sends a request, with retries. Sets `is_unknown` if an attempt may have been executed
     /// without confirmation.
-    async fn ask(
+    async fn send_with_retries(
         &self,
         sequence: Sequence,
         body: Bytes,
@@ -305,8 +307,8 @@ impl Session {
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
         let mut is_rejected_for_good = false;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = until.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(match (*is_unknown, is_rejected_for_good) {
                     // After `Unknown` the caller would retry forever. `SessionExpired` also says
                     // that the call may have been executed.
@@ -315,21 +317,21 @@ impl Session {
                     (false, _) => failed,
                 });
             }
-            if *is_unknown && !self.remembers {
+            if *is_unknown && !self.deduplicates {
                 return Err(SessionError::Unknown);
             }
-            let attempt = self
-                .attempt
-                .unwrap_or_else(|| match self.client.is_told_of_leaders() {
-                    true => ATTEMPT_WITH_LEADER_REPORTS,
-                    false => ATTEMPT,
-                });
-            let timeout = if left <= attempt {
+            let attempt =
+                self.attempt
+                    .unwrap_or_else(|| match self.client.receives_leader_updates() {
+                        true => ATTEMPT_WITH_LEADER_REPORTS,
+                        false => ATTEMPT,
+                    });
+            let timeout = if remaining <= attempt {
                 // Reading the round-trip time would lock the connection.
-                left
+                remaining
             } else {
-                let far = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
-                left.min(attempt.max(far).saturating_mul(longer))
+                let round_trip_allowance = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
+                remaining.min(attempt.max(round_trip_allowance).saturating_mul(longer))
             };
             let mut pause = PAUSE;
             // Add jitter, so that clients that were rejected together do not retry together.
@@ -339,12 +341,12 @@ impl Session {
                 grown
             };
             let (id, body) = (self.id, body.clone());
-            let asked = match self.remembers {
+            let response = match self.deduplicates {
                 true => self.client.call_once(id, sequence, body, timeout).await,
                 // The call cannot be retried, so give it all the remaining time.
-                false => self.client.call(id, sequence, body, left).await,
+                false => self.client.call(id, sequence, body, remaining).await,
             };
-            match asked {
+            match response {
                 Ok(Answer::Done(result)) => return Ok(result),
                 Ok(Answer::Refused(refusal)) if is_transient(refusal) => {
                     failed = SessionError::Refused(refusal);
@@ -389,7 +391,7 @@ impl Session {
                 }
                 Err(error) => failed = SessionError::Unreachable(error),
             }
-            sleep(pause.min(left)).await;
+            sleep(pause.min(remaining)).await;
         }
     }
 }

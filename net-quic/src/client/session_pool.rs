@@ -75,9 +75,9 @@ impl SessionPool {
         body: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, SessionError> {
-        let until = deadline::within(timeout);
+        let until = deadline::from_now(timeout);
         let mut session = self.session_until(until).await?;
-        session.lent().begin();
+        session.session_mut().begin();
         session.execute(body.into(), until).await
     }
 
@@ -99,7 +99,7 @@ impl SessionPool {
     /// # Errors
     /// [`SessionError`], if no session is idle and a new one cannot be opened.
     pub async fn session(&self) -> Result<PooledSession, SessionError> {
-        let until = deadline::within(self.options.timeout);
+        let until = deadline::from_now(self.options.timeout);
         self.session_until(until).await
     }
 
@@ -158,25 +158,25 @@ impl PooledSession {
         &mut self,
         body: impl Into<Bytes>,
     ) -> impl Future<Output = Result<Bytes, SessionError>> + Send {
-        self.lent().begin();
+        self.session_mut().begin();
         let body = body.into();
         async move {
-            let until = deadline::within(self.pool.options.timeout);
+            let until = deadline::from_now(self.pool.options.timeout);
             self.execute(body, until).await
         }
     }
 
     /// Sends the current call, in a new session if this one has expired.
     async fn execute(&mut self, body: Bytes, until: Instant) -> Result<Bytes, SessionError> {
-        let session = self.lent();
+        let session = self.session_mut();
         let result = session.execute(body.clone(), until).await;
         let is_refused = matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
         if !is_refused || session.is_unknown {
             return result;
         }
-        let another = self.pool.open(until).await?;
-        let session = self.lent();
-        *session = another;
+        let replacement = self.pool.open(until).await?;
+        let session = self.session_mut();
+        *session = replacement;
         session.begin();
         session.execute(body, until).await
     }
@@ -186,10 +186,10 @@ impl PooledSession {
     /// # Errors
     /// [`SessionError`].
     pub async fn repeat(&mut self, body: impl Into<Bytes>) -> Result<Bytes, SessionError> {
-        self.lent().repeat(body).await
+        self.session_mut().repeat(body).await
     }
 
-    const fn lent(&mut self) -> &mut Session {
+    const fn session_mut(&mut self) -> &mut Session {
         self.session
             .as_mut()
             .expect("only `drop` takes the session")

@@ -33,7 +33,7 @@ impl Client {
     ) -> Result<Self, NetError> {
         let directory = Directory::default();
         for (node, address) in &addresses {
-            directory.tell(*node, HostAddress::try_from(*address));
+            directory.set_configured_address(*node, HostAddress::try_from(*address));
         }
         let is_v6 = addresses.values().any(SocketAddr::is_ipv6);
         Self::of(directory, is_v6, identity, limits, link)
@@ -65,7 +65,7 @@ impl Client {
         let is_v6 = sockets.any(|address| address.is_ipv6());
         let directory = Directory::default();
         for (node, host) in hosts {
-            directory.tell(node, Ok(host));
+            directory.set_configured_address(node, Ok(host));
         }
         Self::of(directory, is_v6, identity, limits, link)
     }
@@ -98,7 +98,7 @@ impl Client {
     /// reloaded.
     pub(crate) fn certificate(&self) -> (watch::Receiver<SystemTime>, Weak<Connector>) {
         let connector = &self.inner.connector;
-        (connector.ends(), Arc::downgrade(connector))
+        (connector.watch_expiry(), Arc::downgrade(connector))
     }
 
     /// Switches to a new certificate, key and set of trusted CAs, also for the group clients
@@ -122,12 +122,12 @@ impl Client {
     /// Sets the address of a new or moved node. Not needed for members of a group that this client
     /// can reach.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
-        self.tell(node, HostAddress::try_from(address));
+        self.set_configured_address(node, HostAddress::try_from(address));
     }
 
     /// Like [`set_address`](Self::set_address), with a host name.
     pub fn set_host(&self, node: NodeId, host: HostAddress) {
-        self.tell(node, Ok(host));
+        self.set_configured_address(node, Ok(host));
     }
 
     /// Adds an alternative address for a node, for example from another file. All known addresses
@@ -137,8 +137,8 @@ impl Client {
         self.inner.connector.show_link();
     }
 
-    fn tell(&self, node: NodeId, address: ConfiguredAddress) {
-        self.directory().tell(node, address);
+    fn set_configured_address(&self, node: NodeId, address: ConfiguredAddress) {
+        self.directory().set_configured_address(node, address);
         self.inner.connector.show_link();
     }
 }

@@ -21,11 +21,11 @@ impl Client {
     /// resent. The nodes of shards name a leader too, but all of them serve.
     fn is_only_server(&self, node: NodeId, policy: ResendPolicy) -> bool {
         self.leader.node() == Some(node)
-            && (self.is_told_of_leaders() || policy == ResendPolicy::Never)
+            && (self.receives_leader_updates() || policy == ResendPolicy::Never)
     }
 
     /// Whether calls should go to another node than `node`.
-    pub(super) fn avoids(
+    pub(super) fn should_avoid(
         &self,
         node: NodeId,
         connection: &ClientConnection,
@@ -49,13 +49,13 @@ impl Client {
                     .wait_for(|state| state >= Liveness::Suspect)
                     .await;
                 if self.is_only_server(node, policy) {
-                    let next_leader = self.leader.led_by_another(node, self.leader.epoch());
+                    let next_leader = self.leader.wait_for_other_leader(node, self.leader.epoch());
                     let _ = timeout(PERIOD_MIN, next_leader).await;
                     continue;
                 }
                 // Probe the others during the second period, so that the result is ready at its end.
                 match timeout(RECHECK_INTERVAL, self.responsive_other(node)).await {
-                    Ok(other) if self.avoids(node, connection, policy) => return other,
+                    Ok(other) if self.should_avoid(node, connection, policy) => return other,
                     Ok(_) => sleep(RECHECK_INTERVAL).await,
                     Err(_) => {}
                 }

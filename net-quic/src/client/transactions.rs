@@ -158,7 +158,7 @@ impl Transactions {
             work: work.collect(),
         };
         match self.send(self.coordinator, &begin).await? {
-            Answer::Done(told) => match Told::decode(told) {
+            Answer::Done(encoded) => match Told::decode(encoded) {
                 Ok(Told::Committed { transaction }) => Ok(transaction),
                 Ok(Told::Aborted {
                     transaction,
@@ -183,8 +183,8 @@ impl Transactions {
     /// # Errors
     /// If the coordinator rejects the request or times out.
     pub async fn outcome(&self, transaction: Transaction) -> Result<Option<Outcome>, CallError> {
-        let inquire = Ask::Inquire { transaction };
-        match self.ask(self.coordinator, &inquire).await? {
+        let inquiry = Ask::Inquire { transaction };
+        match self.query(self.coordinator, &inquiry).await? {
             Told::Committed { .. } => Ok(Some(Outcome::Commit)),
             Told::Aborted { .. } => Ok(Some(Outcome::Abort)),
             Told::Forgotten { .. } => Ok(None),
@@ -203,7 +203,7 @@ impl Transactions {
         &self,
         participant: NodeId,
     ) -> Result<Vec<(Transaction, Vec<NodeId>)>, CallError> {
-        match self.ask(Some(participant), &Ask::ListInDoubt {}).await? {
+        match self.query(Some(participant), &Ask::ListInDoubt {}).await? {
             Told::InDoubt { transactions } => Ok(transactions),
             _ => Err(unexpected()),
         }
@@ -232,7 +232,7 @@ impl Transactions {
             transaction,
             outcome,
         };
-        self.tell(participant, &decide).await
+        self.notify(participant, &decide).await
     }
 
     /// Acknowledges that a heuristic decision at this participant was wrong, so that the
@@ -245,21 +245,21 @@ impl Transactions {
         participant: NodeId,
         transaction: Transaction,
     ) -> Result<(), CallError> {
-        let seen = Ask::AcknowledgeDamage { transaction };
-        self.tell(participant, &seen).await
+        let request = Ask::AcknowledgeDamage { transaction };
+        self.notify(participant, &request).await
     }
 
-    async fn tell(&self, participant: NodeId, ask: &Ask) -> Result<(), CallError> {
-        match self.ask(Some(participant), ask).await? {
+    async fn notify(&self, participant: NodeId, request: &Ask) -> Result<(), CallError> {
+        match self.query(Some(participant), request).await? {
             Told::Heard {} => Ok(()),
             _ => Err(unexpected()),
         }
     }
 
     /// Sends a query or an idempotent request to `node`, or to the leader if `node` is `None`.
-    async fn ask(&self, node: Option<NodeId>, ask: &Ask) -> Result<Told, CallError> {
-        match self.send(node, ask).await? {
-            Answer::Done(told) => Told::decode(told).map_err(|_| unexpected()),
+    async fn query(&self, node: Option<NodeId>, request: &Ask) -> Result<Told, CallError> {
+        match self.send(node, request).await? {
+            Answer::Done(encoded) => Told::decode(encoded).map_err(|_| unexpected()),
             Answer::Refused(Refusal::Malformed) => Err(CallError::Denied(
                 "the node does not support this request: it must run two-phase or three-phase \
                  commit and, if it is a `consensus-node` server, release 0.1.3 or later"
@@ -277,9 +277,9 @@ impl Transactions {
         node.map_or(CallError::Timeout, CallError::Disconnected)
     }
 
-    async fn send(&self, node: Option<NodeId>, ask: &Ask) -> Result<Answer, CallError> {
+    async fn send(&self, node: Option<NodeId>, request: &Ask) -> Result<Answer, CallError> {
         let mut body = Vec::new();
-        ask.encode(&mut body);
+        request.encode(&mut body);
         // This service has no sessions. Any client ID works, and any sequence number except 0,
         // which opens a session.
         let (client, sequence) = (ClientId(0), Sequence(1));

@@ -95,23 +95,23 @@ pub enum JoinError {
 /// incoming one.
 fn received<A: LogProtocol>(node: &ReplicaNode<A>) -> (u64, u64, Option<u64>) {
     let snapshots = node.snapshots();
-    let arriving = snapshots.receiving.map(|transfer| transfer.bytes);
-    (node.counts().applied, snapshots.received, arriving)
+    let received_bytes = snapshots.receiving.map(|transfer| transfer.bytes);
+    (node.counts().applied, snapshots.received, received_bytes)
 }
 
 /// Whether a node's data directory exists. One that is merely unavailable is an error, because it
 /// must not be replaced by a blank one.
 fn has_disk(data: &Path) -> Result<bool, JoinError> {
-    let there = data.try_exists().map_err(|source| JoinError::Io {
+    let exists = data.try_exists().map_err(|source| JoinError::Io {
         path: data.to_owned(),
         source,
     })?;
     match fs::read_link(data) {
-        Ok(target) if !there => Err(JoinError::NotMounted {
+        Ok(target) if !exists => Err(JoinError::NotMounted {
             link: data.to_owned(),
             target,
         }),
-        _ => Ok(there),
+        _ => Ok(exists),
     }
 }
 
@@ -122,16 +122,16 @@ fn make_disk(
     init: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
 ) -> Result<(), JoinError> {
     let new = naming::unfinished(data);
-    let made = init(&new).map_err(JoinError::from).and_then(|_| {
+    let created = init(&new).map_err(JoinError::from).and_then(|_| {
         naming::rename(&new, data).map_err(|source| JoinError::Io {
             path: data.to_owned(),
             source,
         })
     });
-    if made.is_err() {
+    if created.is_err() {
         let _ = fs::remove_dir_all(&new);
     }
-    made
+    created
 }
 
 /// The second line of a `.joined` file while the group still has the node's old address.
@@ -212,18 +212,18 @@ impl ClusterDir {
             true => Ok(self.readdress(&running, timeout).await),
             false => self.admit(&running, timeout).await.map(|()| true),
         };
-        let noted = admitted.and_then(|is_recorded| match note(&joined, address, is_recorded) {
+        let recorded = admitted.and_then(|is_recorded| match note(&joined, address, is_recorded) {
             Err(error) if is_member => {
                 // The node already votes, so keep it running.
                 tracing::warn!("{}: {error}", joined.display());
                 Ok(())
             }
-            noted => noted.map_err(|source| JoinError::Io {
+            recorded => recorded.map_err(|source| JoinError::Io {
                 path: joined.clone(),
                 source,
             }),
         });
-        if let Err(error) = noted {
+        if let Err(error) = recorded {
             // The caller may retry immediately, so close the disk first.
             let _ = running.shutdown().await;
             return Err(error);
@@ -266,8 +266,8 @@ impl ClusterDir {
     fn certify(&self, node: NodeId) -> Result<(), NetError> {
         let (certificate, key) = self.files(Role::Node(node));
         // Without the CA's key, the start will report the missing file.
-        let is_here = certificate.exists() && key.exists();
-        if !is_here && self.dir.join("ca.key").exists() {
+        let has_identity = certificate.exists() && key.exists();
+        if !has_identity && self.dir.join("ca.key").exists() {
             let issued = ClusterCa::load(&self.dir)?.issue(Role::Node(node))?;
             // If saving stops after the certificate, an old key would be mistaken for the matching
             // one.
@@ -281,12 +281,12 @@ impl ClusterDir {
     /// returns false; the member still votes.
     async fn readdress<A: LogProtocol>(&self, running: &ReplicaNode<A>, timeout: Duration) -> bool {
         let (node, address) = (running.id(), running.address());
-        let told = tokio::time::timeout(timeout, self.tell(running));
-        let told = told.await.unwrap_or(Err(JoinError::Manage {
+        let announced = tokio::time::timeout(timeout, self.announce_address(running));
+        let announced = announced.await.unwrap_or(Err(JoinError::Manage {
             node,
             source: ManageError::Unknown,
         }));
-        if let Err(error) = &told {
+        if let Err(error) = &announced {
             tracing::warn!(
                 "node {node} has moved to {address}, but the group's log could not be updated \
                  ({}), so clients on other machines may not find it when it leads. The next \
@@ -295,21 +295,27 @@ impl ClusterDir {
                 self.dir.display()
             );
         }
-        told.is_ok()
+        announced.is_ok()
     }
 
     /// Writes a member's current address to the group's log, unless it is there. Retries transient
     /// errors indefinitely.
-    async fn tell<A: LogProtocol>(&self, running: &ReplicaNode<A>) -> Result<(), JoinError> {
+    async fn announce_address<A: LogProtocol>(
+        &self,
+        running: &ReplicaNode<A>,
+    ) -> Result<(), JoinError> {
         let (node, address) = (running.id(), running.address());
-        let known = loop {
+        let membership = loop {
             match running.group() {
                 Some(group) => break group.member(node).and_then(host_of),
                 None => tokio::time::sleep(PAUSE).await,
             }
         };
         // Keep a host name that an operator has set, because it can resolve to the new address.
-        if known.is_some_and(|host| host.socket().is_none_or(|known| known == address)) {
+        if membership.is_some_and(|host| {
+            host.socket()
+                .is_none_or(|member_address| member_address == address)
+        }) {
             return Ok(());
         }
         let operator = self.operator()?;

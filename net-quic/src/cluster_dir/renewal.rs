@@ -51,12 +51,12 @@ pub(super) type Reload<T> = for<'a> fn(&'a T, &'a Identity) -> BoxFuture<'a, Res
 const RELOAD_NODE: Reload<Endpoint> = |node, identity| Box::pin(node.reload_if_accepted(identity));
 
 /// Polls the cluster directory, and reloads `owner` when it has a new certificate, other CAs or
-/// more revocation lists. `ends` is the expiry of the owner's certificate, and `revoked` returns
+/// more revocation lists. `expiry` is the expiry of the owner's certificate, and `revoked` returns
 /// its lists. Returns once the owner is dropped.
 pub(super) async fn watch<T>(
     cluster: ClusterDir,
     role: Role,
-    mut ends: watch::Receiver<SystemTime>,
+    mut expiry: watch::Receiver<SystemTime>,
     owner: Weak<T>,
     revoked: fn(&T) -> Lists,
     reload: Reload<T>,
@@ -65,61 +65,61 @@ pub(super) async fn watch<T>(
     // certificate or other CAs itself.
     let files = [cluster.files(role).0, cluster.dir.join("ca.pem")];
     let read = move || -> Result<_, NetError> {
-        let [own, trusted] = &files;
+        let [certificate_file, trusted] = &files;
         Ok([
-            identity::certificates(own)?,
+            identity::certificates(certificate_file)?,
             identity::certificates(trusted)?,
         ])
     };
-    let mut seen = blocking(read).await.ok();
+    let mut on_disk = blocking(read).await.ok();
     let mut lists_seen = SortedMap::new();
     let (certificate, key) = cluster.files(role);
     let [trusted, lists] = ["ca.pem", "revoked.pem"].map(|name| cluster.dir.join(name));
     let paths = vec![certificate, key, trusted, lists];
     let mut watcher = IdentityWatcher::new(move || paths.clone());
     loop {
-        let not_after = *ends.borrow_and_update();
-        let left = not_after.duration_since(platform::wall_clock());
-        let wait = left.unwrap_or_default() / 3;
+        let not_after = *expiry.borrow_and_update();
+        let remaining = not_after.duration_since(platform::wall_clock());
+        let wait = remaining.unwrap_or_default() / 3;
         let wait = wait.min(watcher.retry_in().unwrap_or(wait));
         select! {
             () = sleep_on_both_clocks(wait.clamp(PAUSE.0, PAUSE.1)) => {}
-            changed = ends.changed() => match changed {
+            changed = expiry.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
             }
         }
         let directory = cluster.clone();
         let read = move || {
-            let found = directory.without_lists(role)?;
+            let loaded = directory.without_lists(role)?;
             // If the lists are unreadable, the owner keeps its current ones but still gets the
             // certificate.
-            let (lists, unread) = match directory.lists(&found) {
+            let (lists, unread) = match directory.lists(&loaded) {
                 Ok(lists) => (lists, None),
                 Err(error) => (Vec::new(), Some(error)),
             };
-            Ok::<_, NetError>((found.revoking(lists), unread))
+            Ok::<_, NetError>((loaded.revoking(lists), unread))
         };
-        let found = watcher.read(read).await;
+        let loaded = watcher.read(read).await;
         let Some(owner) = owner.upgrade() else {
             return;
         };
-        let taken = async {
-            let (found, unread) = found?;
-            let present = [found.chain().to_vec(), found.trust().to_vec()];
+        let reloaded = async {
+            let (loaded, unread) = loaded?;
+            let present = [loaded.chain().to_vec(), loaded.trust().to_vec()];
             // A certificate from another CA or for another key may expire sooner than the current
             // one.
-            let has_changed = seen.as_ref().is_some_and(|seen| *seen != present);
-            let is_longer = found.name().not_after > not_after;
-            let (found, has_more) = with_lists(found, revoked(&owner), &mut lists_seen);
+            let has_changed = on_disk.as_ref().is_some_and(|on_disk| *on_disk != present);
+            let is_longer = loaded.name().not_after > not_after;
+            let (loaded, has_more) = with_lists(loaded, revoked(&owner), &mut lists_seen);
             if is_longer || has_changed || has_more {
-                reload(&owner, &found).await?;
+                reload(&owner, &loaded).await?;
             }
-            seen = Some(present);
+            on_disk = Some(present);
             unread.map_or(Ok(()), Err)
         };
         // On an error the owner keeps its current identity.
-        if let Some(error) = watcher.record(taken.await) {
+        if let Some(error) = watcher.record(reloaded.await) {
             let directory = cluster.dir.display();
             tracing::warn!(
                 "cannot reload all certificate files of {role} from {directory}: {error}"
@@ -138,18 +138,18 @@ async fn sleep_on_both_clocks(time: Duration) {
 }
 
 /// Merges the owner's lists, which may come from elsewhere, into the identity `found`. Also returns
-/// whether the result has a list that the owner lacks. `seen` records when each list in the
+/// whether the result has a list that the owner lacks. `first_seen` records when each list in the
 /// directory was first seen.
 fn with_lists(
-    found: Identity,
+    identity: Identity,
     used: Lists,
-    seen: &mut SortedMap<Vec<u8>, Instant>,
+    first_seen: &mut SortedMap<Vec<u8>, Instant>,
 ) -> (Identity, bool) {
     let now = Instant::now();
     // Put the newest first, because TLS consults only the first list of each CA.
-    let mut lists = found.revoked().to_vec();
+    let mut lists = identity.revoked().to_vec();
     lists.retain(|list| {
-        let since = *seen.entry(list.to_vec()).or_insert(now);
+        let since = *first_seen.entry(list.to_vec()).or_insert(now);
         used.contains(list) || now - since >= REVOKED_AFTER
     });
     let has_more = lists.iter().any(|list| !used.contains(list));
@@ -158,15 +158,15 @@ fn with_lists(
             lists.push(list);
         }
     }
-    (found.revoking(lists), has_more)
+    (identity.revoking(lists), has_more)
 }
 
 /// Whether a certificate has expired or expires within `time`.
 fn expires_within(certificate: &Path, time: Duration) -> Result<bool, NetError> {
     let chain = identity::certificates(certificate)?;
     let name = chain.first().map(Name::of).transpose()?;
-    let soon = platform::wall_clock() + time;
-    Ok(name.is_some_and(|name| name.not_after < soon))
+    let threshold = platform::wall_clock() + time;
+    Ok(name.is_some_and(|name| name.not_after < threshold))
 }
 
 impl ClusterDir {
@@ -221,9 +221,9 @@ impl ClusterDir {
     fn renew_in_time(&self, certificate: &Path, key: &Path) -> Result<(), NetError> {
         let authority = ClusterCa::load(&self.dir)?;
         let trusted = identity::certificates(&self.dir.join("ca.pem"))?;
-        let own = identity::certificates(certificate)?;
-        let is_of_another = trusted.len() > 1 && !authority.has_issued(&own[0]);
-        if is_of_another && !expires_within(certificate, EXCHANGED_BEFORE)? {
+        let chain = identity::certificates(certificate)?;
+        let has_other_issuer = trusted.len() > 1 && !authority.has_issued(&chain[0]);
+        if has_other_issuer && !expires_within(certificate, EXCHANGED_BEFORE)? {
             return Ok(());
         }
         authority.renew(certificate, key, VALIDITY).map(drop)
@@ -277,17 +277,17 @@ impl ClusterDir {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn keep_renewed<A: Runnable>(&self, node: &RunningNode<A>) {
-        let (ends, owner) = node.certificate();
+        let (expiry, owner) = node.certificate();
         let (cluster, role) = (self.clone(), Role::Node(node.id()));
         let (revoked, reload) = (Endpoint::revoked, RELOAD_NODE);
-        tokio::spawn(watch(cluster, role, ends, owner, revoked, reload));
+        tokio::spawn(watch(cluster, role, expiry, owner, revoked, reload));
     }
 
     pub(super) fn keep_host_renewed(&self, host: &Host) {
-        let (ends, owner) = host.certificate();
+        let (expiry, owner) = host.certificate();
         let (cluster, role) = (self.clone(), Role::Node(host.id()));
         let (revoked, reload) = (Endpoint::revoked, RELOAD_NODE);
-        tokio::spawn(watch(cluster, role, ends, owner, revoked, reload));
+        tokio::spawn(watch(cluster, role, expiry, owner, revoked, reload));
     }
 }
 
@@ -318,13 +318,16 @@ mod tests {
         let (role, authority) = (Role::Client, ClusterCa::load(&dir).unwrap());
         let (certificate, key) = cluster.files(role);
         let revoke = |role| {
-            let gone = authority.issue(role).unwrap();
-            authority.revoke(&[&gone.chain()[0]]).unwrap()
+            let revoked_identity = authority.issue(role).unwrap();
+            authority.revoke(&[&revoked_identity.chain()[0]]).unwrap()
         };
         // The program has been given a list from elsewhere.
-        let own = revoke(Role::Operator);
-        let first = cluster.identity(role).unwrap().revoking(vec![own.clone()]);
-        let (_ends, receiver) = watch::channel(first.name().not_after);
+        let operator_list = revoke(Role::Operator);
+        let first = cluster
+            .identity(role)
+            .unwrap()
+            .revoking(vec![operator_list.clone()]);
+        let (_expiry_tx, receiver) = watch::channel(first.name().not_after);
         let owner = Arc::new(Mutex::new(first));
         tokio::spawn(watch(
             cluster,
@@ -337,10 +340,10 @@ mod tests {
                 Box::pin(async { Ok(()) })
             },
         ));
-        let until = async |holds: &dyn Fn(&Identity) -> bool| {
+        let until = async |condition: &dyn Fn(&Identity) -> bool| {
             for _ in 0..100 {
                 tokio::time::sleep(PAUSE.1).await;
-                if holds(&owner.lock().unwrap()) {
+                if condition(&owner.lock().unwrap()) {
                     return;
                 }
             }
@@ -356,7 +359,7 @@ mod tests {
         until(&|used| used.chain() == new.chain()).await;
         assert_eq!(owner.lock().unwrap().revoked().len(), 1, "not yet");
         until(&|used| used.revoked().len() == 2).await;
-        assert_eq!(owner.lock().unwrap().revoked(), [list, own]);
+        assert_eq!(owner.lock().unwrap().revoked(), [list, operator_list]);
         // Until then, another process may not have checked the directory.
         assert!(replaced.elapsed() >= 2 * PAUSE.1);
 
@@ -371,7 +374,7 @@ mod tests {
         let cluster = Name::of(authority.certificate()).unwrap().cluster;
         let other = ClusterCa::generate(cluster).unwrap();
         let both = [authority.certificate(), other.certificate()];
-        let both: String = both.map(|one| identity::pem("CERTIFICATE", one)).concat();
+        let both: String = both.map(|der| identity::pem("CERTIFICATE", der)).concat();
         fs::write(dir.join("ca.pem"), both).unwrap();
         until(&|used| used.trust().len() == 2).await;
 

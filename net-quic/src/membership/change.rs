@@ -189,19 +189,19 @@ impl Change {
         };
         // The leader would repeat a readmission, and so demote a voter.
         if matches!(self, Self::Readmit(_))
-            && let Some(seen) = survey.members(client, group).await
-            && seen.is_settled
-            && self.is_made(&seen)
+            && let Some(membership) = survey.members(client, group).await
+            && membership.is_settled
+            && self.is_made(&membership)
         {
-            return changed(seen.index, false);
+            return changed(membership.index, false);
         }
         let (addressed, mut attempts) = (client.group(group), 0);
         // A node that was never a member looks the same as one that was just removed.
         let mut is_known_node = !matches!(self, Self::Remove(_));
-        let attempt = |left| {
+        let attempt = |remaining| {
             attempts += 1;
             is_known_node |= client.nodes().any(|node| *self == Self::Remove(node));
-            self.make(&addressed, left)
+            self.make(&addressed, remaining)
         };
         match until_known(timeout, attempt).await {
             Ok(index) => return changed(index, true),
@@ -209,35 +209,35 @@ impl Change {
             Err(response) => return failed(response, None),
         }
         // The change is either already made or really impossible. Only the membership tells which.
-        let Some(seen) = survey.members(client, group).await else {
+        let Some(membership) = survey.members(client, group).await else {
             return failed(ManageError::Unknown, None);
         };
-        if self.is_made(&seen) && !self.is_void(&seen) {
-            return changed(seen.index, attempts > 1 && is_known_node);
+        if self.is_made(&membership) && !self.is_void(&membership) {
+            return changed(membership.index, attempts > 1 && is_known_node);
         }
-        if self.is_unfinished_removal(&seen) {
+        if self.is_unfinished_removal(&membership) {
             let members = || async { Survey::default().members(client, group).await };
             return match self.await_removal(timeout, members).await {
                 Ok(index) => changed(index, true),
                 Err(response) => failed(response, None),
             };
         }
-        match self.obstacle(&seen) {
+        match self.obstacle(&membership) {
             // An earlier attempt may have succeeded, and the nodes that responded may lag.
             None if attempts > 1 => failed(ManageError::Unknown, None),
             obstacle => failed(ManageError::Impossible, obstacle),
         }
     }
 
-    async fn make(&self, group: &Client, within: Duration) -> Result<Index, ManageError> {
+    async fn make(&self, group: &Client, timeout: Duration) -> Result<Index, ManageError> {
         match self {
             Self::Add(member) | Self::AddVoter(member) => {
-                group.add_learner(member.clone(), within).await
+                group.add_learner(member.clone(), timeout).await
             }
-            Self::Readmit(member) => group.readmit(member.clone(), within).await,
-            Self::Promote(node) => group.promote(*node, within).await,
-            Self::Remove(node) => group.remove(*node, within).await,
-            Self::Move(node, to) => readdress(group, *node, to, within).await,
+            Self::Readmit(member) => group.readmit(member.clone(), timeout).await,
+            Self::Promote(node) => group.promote(*node, timeout).await,
+            Self::Remove(node) => group.remove(*node, timeout).await,
+            Self::Move(node, to) => readdress(group, *node, to, timeout).await,
         }
     }
 
@@ -252,14 +252,17 @@ impl Change {
     /// membership.
     async fn await_removal<F: Future<Output = Option<Membership>>>(
         &self,
-        within: Duration,
+        timeout: Duration,
         members: impl Fn() -> F,
     ) -> Result<Index, ManageError> {
-        let began = Instant::now();
-        while began.elapsed() < within {
+        let started_at = Instant::now();
+        while started_at.elapsed() < timeout {
             sleep(PAUSE).await;
-            if let Some(seen) = members().await.filter(|seen| self.is_made(seen)) {
-                return Ok(seen.index);
+            if let Some(membership) = members()
+                .await
+                .filter(|membership| self.is_made(membership))
+            {
+                return Ok(membership.index);
             }
         }
         Err(ManageError::Unknown)
@@ -269,14 +272,17 @@ impl Change {
     fn is_made(&self, group: &Membership) -> bool {
         match self {
             Self::Add(member) | Self::AddVoter(member) | Self::Readmit(member) => {
-                let known = group.members.get(&member.node);
-                known.is_some_and(|known| known.disk == Some(member.disk))
+                let member_info = group.members.get(&member.node);
+                member_info.is_some_and(|member_info| member_info.disk == Some(member.disk))
             }
-            Self::Promote(node) => group.members.get(node).is_some_and(|known| known.votes),
+            Self::Promote(node) => group
+                .members
+                .get(node)
+                .is_some_and(|member_info| member_info.votes),
             Self::Remove(node) => !group.members.contains_key(node),
             Self::Move(node, to) => {
-                let known = group.members.get(node);
-                known.is_some_and(|known| known.address.as_ref() == Some(to))
+                let member_info = group.members.get(node);
+                member_info.is_some_and(|member_info| member_info.address.as_ref() == Some(to))
             }
         }
     }
@@ -293,12 +299,18 @@ impl Change {
             Self::Readmit(member) => (member.node, false),
             Self::Promote(node) | Self::Remove(node) | Self::Move(node, _) => (*node, false),
         };
-        let voters = group.members.values().filter(|known| known.votes).count();
+        let voters = group
+            .members
+            .values()
+            .filter(|member_info| member_info.votes)
+            .count();
         match group.members.get(&node) {
             Some(_) if self.is_void(group) => Some(Obstacle::NotReadmitted(node)),
             Some(_) if is_new => Some(Obstacle::IdInUse(node)),
             None if !is_new => Some(Obstacle::NotAMember(node)),
-            Some(known) if known.votes && voters == 1 => Some(Obstacle::OnlyVoter(node)),
+            Some(member_info) if member_info.votes && voters == 1 => {
+                Some(Obstacle::OnlyVoter(node))
+            }
             _ => None,
         }
     }
@@ -309,17 +321,17 @@ async fn readdress(
     group: &Client,
     node: NodeId,
     to: &HostAddress,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Index, ManageError> {
-    let until = crate::transport::deadline::within(within);
+    let until = crate::transport::deadline::from_now(timeout);
     loop {
         let changes = vec![MemberChange::SetContext(node, to.to_string().into())];
-        let left = until.saturating_duration_since(Instant::now());
-        match group.change_members(changes, left).await {
+        let remaining = until.saturating_duration_since(Instant::now());
+        match group.change_members(changes, remaining).await {
             Err(error) if error.is_transient() && Instant::now() + PAUSE < until => {
                 sleep(PAUSE).await;
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -342,24 +354,25 @@ mod tests {
             disk: DiskId(disk),
             context: bytes::Bytes::new(),
         };
-        let named = |node: u16, disk| {
+        let member_json = |node: u16, disk| {
             let address = format!("127.0.0.1:{}", 4700 + node);
             json!({ "node": node, "disk": DiskId(disk).to_string(), "address": address })
         };
-        let older = json!({ "members": { "index": 3, "voters": [named(4, 4)] } });
+        let older = json!({ "members": { "index": 3, "voters": [member_json(4, 4)] } });
         let newer = json!({ "members": {
-            "index": 9, "voters": [named(1, 1)], "outgoing": [], "learners": [named(2, 2)],
+            "index": 9, "voters": [member_json(1, 1)], "outgoing": [], "learners": [member_json(2, 2)],
         } });
-        let seen = newest([&older, &newer, &json!({})]).expect("two have members");
-        assert_eq!(seen.index, Index(9));
-        let is_made = |change: Change| change.is_made(&seen);
+        let membership = newest([&older, &newer, &json!({})]).expect("two have members");
+        assert_eq!(membership.index, Index(9));
+        let is_made = |change: Change| change.is_made(&membership);
         assert!(is_made(Change::Promote(NodeId(1))) && !is_made(Change::Promote(NodeId(2))));
         assert!(is_made(Change::Remove(NodeId(4))) && !is_made(Change::Remove(NodeId(1))));
         assert!(is_made(Change::Add(member(2, 2))));
         // Another operator has used the same ID for a different node.
         assert!(!is_made(Change::Add(member(2, 7))));
-        let at = |port: u16| HostAddress::try_from(SocketAddr::from(([127, 0, 0, 1], port)));
-        let move_to = |port| Change::Move(NodeId(1), at(port).expect("it can be reached"));
+        let address_at =
+            |port: u16| HostAddress::try_from(SocketAddr::from(([127, 0, 0, 1], port)));
+        let move_to = |port| Change::Move(NodeId(1), address_at(port).expect("it can be reached"));
         assert!(is_made(move_to(4701)) && !is_made(move_to(4702)));
         // The group still lists the lost disk.
         assert!(!is_made(Change::Readmit(member(1, 7))));
@@ -378,12 +391,12 @@ mod tests {
                 "index": 9, "voters": [{ "node": 2 }, { "node": 3 }], "outgoing": outgoing,
             } })
         };
-        let seen = |outgoing| newest([&status(2, outgoing), &status(3, &[])]);
+        let membership_with = |outgoing| newest([&status(2, outgoing), &status(3, &[])]);
         let (removal, second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
-        assert!(removal.is_unfinished_removal(&seen(&[1]).expect("it has members")));
+        assert!(removal.is_unfinished_removal(&membership_with(&[1]).expect("it has members")));
         let settles_at = Instant::now() + 3 * second / 2;
         let members = || async {
-            seen(if Instant::now() < settles_at {
+            membership_with(if Instant::now() < settles_at {
                 &[1]
             } else {
                 &[]
@@ -400,8 +413,8 @@ mod tests {
         let status = json!({ "members": {
             "index": 9, "voters": [{ "node": 1 }], "outgoing": [], "learners": [{ "node": 2 }],
         } });
-        let seen = newest([&status]).expect("it has members");
-        let diagnosis = |change: Change| change.obstacle(&seen).unwrap().to_string();
+        let membership = newest([&status]).expect("it has members");
+        let diagnosis = |change: Change| change.obstacle(&membership).unwrap().to_string();
         assert_eq!(
             diagnosis(Change::Promote(NodeId(5))),
             "node 5 is not a member"

@@ -124,7 +124,7 @@ impl<'a> DiskReplacement<'a> {
     ) -> Result<Self, ReplaceError> {
         let (groups, until) = (
             options.groups_of(operator),
-            deadline::within(options.timeout),
+            deadline::from_now(options.timeout),
         );
         let (mut survey, mut memberships) = (Survey::without(node), BTreeMap::new());
         let has_leader =

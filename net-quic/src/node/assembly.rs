@@ -37,7 +37,7 @@ const QUIESCE_AFTER: u8 = 10;
 const HOSTED_QUIESCE_AFTER: u8 = 3;
 
 /// Resolves when a replica has stopped, with the reason if it failed.
-pub(super) type Ended = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+pub(super) type ReplicaExit = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 type BoundService<A> = Result<Box<dyn Service<A> + Send>, StartError>;
 
@@ -70,10 +70,10 @@ impl<A: Runnable, F> MakeService<A> for F where
 
 /// For a service that the caller builds.
 pub(super) fn any_service<A: Runnable>(
-    make: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
+    make_service: impl FnOnce(&A::Options, &Members, NodeId, Boot) -> Box<dyn Service<A> + Send>,
 ) -> impl MakeService<A> {
     |options: &A::Options, members: &Members, node, boot| {
-        let service = make(options, members, node, boot);
+        let service = make_service(options, members, node, boot);
         let requested = service_options::requested::<A>(options, members, node);
         service_options::warn_if_unused(requested, service.configured_limits());
         UnboundService::new(service)
@@ -191,11 +191,11 @@ impl Assembly {
         if let Some(checksums) = &checksums {
             service.set_checker(Arc::clone(checksums) as _);
         }
-        let hands_over =
+        let transfers_leadership =
             A::CONTRACT == Contract::ReplicatedLog && !A::is_led_from_outside(&protocol);
         // Invalid options are reported when the runtime starts.
         #[cfg(feature = "monitor")]
-        let is_led =
+        let needs_leader =
             A::config(&protocol, &self.members, node).is_ok_and(|config| A::elects_leader(&config));
         #[cfg(feature = "monitor")]
         let required_peers = RequiredPeers::of::<A>(&protocol, &self.members, node);
@@ -233,10 +233,10 @@ impl Assembly {
         if let Some(transfers) = &transfers {
             let (watch, disk) = (running.watch(), running.watch());
             transfers.follow(move || Index(watch.counts().applied));
-            transfers.tell_room(move || !disk.status().disk_full);
+            transfers.register_space_check(move || !disk.status().disk_full);
         }
         // A leader with a full disk cannot append, and would block a group whose followers can.
-        if hands_over && let Some(transfers) = &transfers {
+        if transfers_leadership && let Some(transfers) = &transfers {
             let full_disk = FullDisk {
                 group: self.group,
                 watch: running.watch(),
@@ -270,12 +270,12 @@ impl Assembly {
             stats: endpoint.stats(),
             transfers: transfers.clone(),
             checksums,
-            look: Box::new(endpoint.weak_status()),
+            transport_status: Box::new(endpoint.weak_status()),
             round_trips: Box::new(endpoint.weak_round_trips()),
             #[cfg(feature = "monitor")]
             members: Box::new(endpoint.weak_members()),
             #[cfg(feature = "monitor")]
-            is_led,
+            needs_leader,
             #[cfg(feature = "monitor")]
             required_peers,
             #[cfg(feature = "monitor")]

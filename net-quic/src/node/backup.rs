@@ -70,7 +70,10 @@ impl Backups {
 
     /// Waits until `from` is applied, and returns a snapshot that includes it. Takes a new snapshot
     /// if necessary.
-    pub(super) async fn keep(&self, from: Index) -> Result<(Manifest, OpenFile), BackupError> {
+    pub(super) async fn snapshot_including(
+        &self,
+        from: Index,
+    ) -> Result<(Manifest, OpenFile), BackupError> {
         tokio::select! {
             biased;
             kept = self.keep_while_it_runs(from) => kept,
@@ -91,22 +94,22 @@ impl Backups {
         if self.watch.counts().applied == 0 {
             return Err(BackupError::Empty);
         }
-        let mut keeps = self.transfers.keeps.subscribe();
+        let mut snapshot_saves = self.transfers.last_save_error.subscribe();
         let _retained = self.transfers.store.retain_full();
-        if let Some(found) = self.newest(from)?
-            && self.is_intact(found.0.id).await
+        if let Some(snapshot) = self.newest(from)?
+            && self.is_intact(snapshot.0.id).await
         {
-            return Ok(found);
+            return Ok(snapshot);
         }
         self.transfers.request_snapshot();
         loop {
             // The sender lives as long as `transfers`.
-            let _ = keeps.changed().await;
-            if let Some(why) = keeps.borrow_and_update().clone() {
-                return Err(BackupError::NotKept(why));
+            let _ = snapshot_saves.changed().await;
+            if let Some(reason) = snapshot_saves.borrow_and_update().clone() {
+                return Err(BackupError::NotKept(reason));
             }
-            if let Some(found) = self.newest(from)? {
-                return Ok(found);
+            if let Some(snapshot) = self.newest(from)? {
+                return Ok(snapshot);
             }
         }
     }
@@ -142,12 +145,12 @@ impl Backups {
         }
     }
 
-    /// Opens a snapshot. `begins` is true for a new backup, and false for a further read.
-    fn open(&self, id: SnapshotId, begins: bool) -> Result<OpenFile, SnapshotError> {
+    /// Opens a snapshot. `from_start` is true for a new backup, and false for a further read.
+    fn open(&self, id: SnapshotId, from_start: bool) -> Result<OpenFile, SnapshotError> {
         let mut reading = self.reading();
         reading.retain(|_, reading| reading.since.elapsed() < IDLE_TIMEOUT);
         let (file, is_shared) = match reading.get(&id) {
-            Some(read) => (Arc::clone(&read.file), read.is_shared || begins),
+            Some(read) => (Arc::clone(&read.file), read.is_shared || from_start),
             None => {
                 self.release_if_unread(id);
                 let file = self.transfers.store.outgoing(id)?;
@@ -221,7 +224,9 @@ impl<A: Runnable> RunningNode<A> {
     /// [`BackupError`]. An existing file is left unchanged.
     pub async fn backup(&self, file: &Path) -> Result<Backup, BackupError> {
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept)?;
-        let (manifest, from) = backups.keep(Index(self.counts().applied)).await?;
+        let (manifest, from) = backups
+            .snapshot_including(Index(self.counts().applied))
+            .await?;
         let file = file.to_owned();
         let written = blocking(move || {
             let mut target = Target::create(&file)?;
@@ -259,14 +264,14 @@ mod tests {
         let file = dir.join("the.backup");
         let first = node.backup(&file).await.unwrap();
         let directory = cluster.data(NodeId(1)).join(crate::node::SNAPSHOTS);
-        for kept in std::fs::read_dir(directory).unwrap() {
-            let kept = kept.unwrap().path();
-            let mut bytes = std::fs::read(&kept).unwrap();
+        for entry in std::fs::read_dir(directory).unwrap() {
+            let entry = entry.unwrap().path();
+            let mut bytes = std::fs::read(&entry).unwrap();
             *bytes.last_mut().unwrap() ^= 1;
-            std::fs::write(&kept, bytes).unwrap();
+            std::fs::write(&entry, bytes).unwrap();
         }
-        let again = node.backup(&file).await.unwrap();
-        assert!(again.manifest().index >= first.manifest().index);
+        let second_backup = node.backup(&file).await.unwrap();
+        assert!(second_backup.manifest().index >= first.manifest().index);
         node.shutdown().await.unwrap();
     }
 
@@ -281,8 +286,8 @@ mod tests {
         node.wait_until_ready().await.unwrap();
         let backups = node.backups.as_ref().unwrap();
         let applied = || Index(node.counts().applied);
-        let (slow, _) = backups.keep(applied()).await.unwrap();
-        let (fast, _) = backups.keep(applied()).await.unwrap();
+        let (slow, _) = backups.snapshot_including(applied()).await.unwrap();
+        let (fast, _) = backups.snapshot_including(applied()).await.unwrap();
         assert_eq!(slow.id, fast.id);
         let all = u32::try_from(fast.size).unwrap();
         // The first response is lost.
@@ -295,7 +300,7 @@ mod tests {
             .call(ClientId(1), Sequence(0), Bytes::new())
             .await;
         assert!(matches!(session, Answer::Done(_)), "{session:?}");
-        let (newer, _) = backups.keep(applied()).await.unwrap();
+        let (newer, _) = backups.snapshot_including(applied()).await.unwrap();
         assert!(newer.index > slow.index);
         let store = &backups.transfers.store;
         store.retire_before(newer.id).unwrap();

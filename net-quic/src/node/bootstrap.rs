@@ -343,7 +343,7 @@ impl Waiter {
             let mut received = self.confirmations.received.lock().await;
             let reply = match received.contains(&node) {
                 true => Some(Confirmation::FirstDisk),
-                false => self.query.ask(node, self.hold.group).await,
+                false => self.query.query(node, self.hold.group).await,
             };
             match reply {
                 // The group exists and has decided, so the other nodes need not be asked.

@@ -131,7 +131,10 @@ impl Gateway for Calls {
             return Err(uncertainty.to_string());
         }
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
-        let snapshot = backups.map_err(|error| error.to_string())?.keep(from).await;
+        let snapshot = backups
+            .map_err(|error| error.to_string())?
+            .snapshot_including(from)
+            .await;
         snapshot
             .map(|(manifest, _)| manifest)
             .map_err(|error| error.to_string())

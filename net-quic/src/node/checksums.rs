@@ -1,7 +1,7 @@
 //! A replica's side of divergence detection: computes its checksums in the background, and compares
 //! them with the reference in the log. See [`consensus_core::service::checksum`].
 
-use super::{RunningNode, assembly::Ended};
+use super::{RunningNode, assembly::ReplicaExit};
 use crate::status::{ChecksumStatus, ChecksumsStatus, ComparisonStatus};
 use crate::{Endpoint, transport::snapshots::blocking};
 use consensus_core::{
@@ -24,7 +24,7 @@ use tokio::{
 /// How many checksums a replica remembers, so that concurrent comparisons each find theirs.
 const RECORDS_MAX: usize = 8;
 /// How long a leader waits for its own command. It may have lost its quorum.
-const COMMITTED_WITHIN: Duration = Duration::from_secs(30);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The checksums of one replica.
 pub(super) struct Checksums {
@@ -49,7 +49,7 @@ struct State {
 struct Record {
     index: Index,
     /// `None` until the computation has finished.
-    own: Option<Result<u64, ChecksumError>>,
+    local: Option<Result<u64, ChecksumError>>,
     reference: Option<Reference>,
 }
 
@@ -57,7 +57,7 @@ struct Record {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Comparison {
     pub(super) index: Index,
-    pub(super) with: NodeId,
+    pub(super) reference_node: NodeId,
     pub(super) is_equal: bool,
 }
 
@@ -74,7 +74,7 @@ impl Checker for Checksums {
         let previous = state
             .records
             .back()
-            .and_then(|record| record.own.as_ref()?.as_ref().err());
+            .and_then(|record| record.local.as_ref()?.as_ref().err());
         if let Some(error) = checksum
             .as_ref()
             .err()
@@ -90,7 +90,7 @@ impl Checker for Checksums {
         }
         state.records.push_back(Record {
             index,
-            own: checksum.as_ref().err().cloned().map(Err),
+            local: checksum.as_ref().err().cloned().map(Err),
             reference: None,
         });
         if let Ok(checksum) = checksum
@@ -98,7 +98,7 @@ impl Checker for Checksums {
             && let Some(record) = state.record(skipped)
         {
             let reason = "skipped: the node was still computing an earlier checksum";
-            record.own = Some(Err(ChecksumError::new(reason)));
+            record.local = Some(Err(ChecksumError::new(reason)));
         }
         self.changed.notify_one();
     }
@@ -107,7 +107,7 @@ impl Checker for Checksums {
         let mut state = self.state();
         // A majority's checksum shows which replica is wrong; the leader's must not replace it.
         if let Some(record) = state.record(reference.index)
-            && record.reference.is_none_or(|known| !known.is_majority)
+            && record.reference.is_none_or(|current| !current.is_majority)
         {
             record.reference = Some(reference);
             self.update_comparison(&mut state, reference.index);
@@ -139,18 +139,18 @@ impl Checksums {
     pub(super) fn status(&self) -> ChecksumsStatus {
         let comparison = self.comparison().map(|comparison| ComparisonStatus {
             index: comparison.index.0,
-            with: comparison.with.0,
+            with: comparison.reference_node.0,
             equal: comparison.is_equal,
         });
         let record = |record: &Record| {
-            let own = record.own.as_ref();
+            let local = record.local.as_ref();
             ChecksumStatus {
                 index: record.index.0,
-                value: own
-                    .and_then(|own| own.as_ref().ok())
+                value: local
+                    .and_then(|local| local.as_ref().ok())
                     .map(|value| format!("{value:016x}")),
-                error: own
-                    .and_then(|own| own.as_ref().err())
+                error: local
+                    .and_then(|local| local.as_ref().err())
                     .map(ToString::to_string),
             }
         };
@@ -158,10 +158,10 @@ impl Checksums {
         ChecksumsStatus { recent, comparison }
     }
 
-    fn finish(&self, index: Index, own: Result<u64, ChecksumError>) {
+    fn finish(&self, index: Index, local: Result<u64, ChecksumError>) {
         let mut state = self.state();
         if let Some(record) = state.record(index) {
-            record.own = Some(own);
+            record.local = Some(local);
             self.update_comparison(&mut state, index);
         }
     }
@@ -172,53 +172,59 @@ impl Checksums {
             return;
         }
         let Some(&mut Record {
-            own: Some(Ok(own)),
+            local: Some(Ok(local)),
             reference: Some(reference),
             ..
         }) = state.record(index)
         else {
             return;
         };
-        let (node, with, is_equal) = (self.node, reference.node, own == reference.value);
+        let (node, reference_node, is_equal) =
+            (self.node, reference.node, local == reference.value);
         // A leader learns nothing from its own checksum. Its followers report any mismatch.
-        let is_informative = with != node || reference.is_majority;
+        let is_informative = reference_node != node || reference.is_majority;
         state.comparison = is_informative.then_some(Comparison {
             index,
-            with,
+            reference_node,
             is_equal,
         });
         if !is_equal {
             tracing::error!(
                 group = self.group.0,
-                "replicas have diverged: at index {index}, node {node} has checksum {own:016x} and \
-                 node {with} has {:016x}; replace the replica that differs from the majority",
+                "replicas have diverged: at index {index}, node {node} has checksum {local:016x} and \
+                 node {reference_node} has {:016x}; replace the replica that differs from the majority",
                 reference.value
             );
         }
     }
 
     /// Runs the computations until the replica stops.
-    pub(super) fn start(self: Arc<Self>, endpoint: &Endpoint, replica: Replica, ended: Ended) {
+    pub(super) fn start(
+        self: Arc<Self>,
+        endpoint: &Endpoint,
+        replica: Replica,
+        replica_exit: ReplicaExit,
+    ) {
         endpoint.spawn(async move {
             tokio::select! {
                 never = self.run(&replica) => match never {},
-                _ = ended => {}
+                _ = replica_exit => {}
             }
         });
     }
 
     async fn run(&self, replica: &Replica) -> Infallible {
-        let leads = || replica.watch.led().borrow().1 == Some(self.node);
+        let is_leader = || replica.watch.led().borrow().1 == Some(self.node);
         loop {
             let (queued, interval) = {
                 let mut state = self.state();
                 (state.queued.take(), state.interval)
             };
             if let Some((index, checksum)) = queued {
-                let own = compute(checksum).await;
-                self.finish(index, own.clone());
-                match own {
-                    Ok(value) if leads() => {
+                let local_checksum = compute(checksum).await;
+                self.finish(index, local_checksum.clone());
+                match local_checksum {
+                    Ok(value) if is_leader() => {
                         let reference = Reference::of_leader(index, self.node, value);
                         replica.propose(Command::Compare(reference)).await;
                     }
@@ -232,7 +238,7 @@ impl Checksums {
             tokio::select! {
                 biased;
                 () = self.changed.notified() => {}
-                () = sleep(interval.unwrap_or_default()), if interval.is_some() => if leads() {
+                () = sleep(interval.unwrap_or_default()), if interval.is_some() => if is_leader() {
                     replica.propose(Command::Compute).await;
                 }
             }
@@ -250,14 +256,14 @@ impl Replica {
     /// Does not retry: after a lost command the replicas are compared at the next interval.
     async fn propose(&self, command: Command) {
         let reply = self.handle.call(CLIENT, Sequence(0), command.encode());
-        let _ = timeout(COMMITTED_WITHIN, reply).await;
+        let _ = timeout(COMMIT_TIMEOUT, reply).await;
     }
 }
 
 /// Dropping the future cancels the computation, so that a node does not wait for it to shut down.
 async fn compute(checksum: Checksum) -> Result<u64, ChecksumError> {
-    let awaited = Arc::new(());
-    let waiter = Arc::downgrade(&awaited);
+    let waiter_token = Arc::new(());
+    let waiter = Arc::downgrade(&waiter_token);
     blocking(move || {
         let compute = || checksum.compute(&|| waiter.strong_count() == 0);
         catch_unwind(AssertUnwindSafe(compute))
@@ -288,10 +294,10 @@ impl<A: Runnable> RunningNode<A> {
 mod tests {
     use super::*;
 
-    const OWN: NodeId = NodeId(2);
+    const LOCAL_NODE: NodeId = NodeId(2);
 
     fn computing(indexes: &[u64]) -> Arc<Checksums> {
-        let checksums = Checksums::new(GroupId(0), OWN);
+        let checksums = Checksums::new(GroupId(0), LOCAL_NODE);
         for index in indexes {
             checksums.compute(Index(*index), Ok(Checksum::deferred(|_| Ok(()))));
             checksums.state().queued = None;
@@ -318,7 +324,7 @@ mod tests {
 
     #[test]
     fn the_majority_overrules_the_leader_in_either_order() {
-        let leader = Reference::of_leader(Index(5), OWN, 6);
+        let leader = Reference::of_leader(Index(5), LOCAL_NODE, 6);
         let majority = Reference::of_majority(Index(5), NodeId(1), 7);
         for references in [[leader, majority], [majority, leader]] {
             let checksums = computing(&[5]);
@@ -334,7 +340,7 @@ mod tests {
     fn a_leader_does_not_count_as_equal_to_itself() {
         let checksums = computing(&[5]);
         checksums.finish(Index(5), Ok(6));
-        checksums.compare(Reference::of_leader(Index(5), OWN, 6));
+        checksums.compare(Reference::of_leader(Index(5), LOCAL_NODE, 6));
         assert_eq!(verdict(&checksums), None);
     }
 }

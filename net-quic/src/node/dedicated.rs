@@ -33,7 +33,7 @@ impl DedicatedHost {
             runtime: settings.runtime,
         };
         let root = DataDirectory::of(&settings.durability, &settings.files);
-        let request = request.recall(root).await?;
+        let request = request.load_join_record(root).await?;
         let plan = ReplicaPlan::new::<A>(request, &settings.protocol)?;
         let host = HostSettings {
             cluster: settings.cluster,

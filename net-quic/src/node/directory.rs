@@ -36,7 +36,7 @@ use std::{
 /// The subdirectory of the data directory that holds a host's groups.
 const GROUPS: &str = "groups";
 /// The subdirectory of [`GROUPS`] that records peers' disks: see `host::disks`.
-const MET: &str = "met";
+const PEER_DISKS_DIR: &str = "met";
 
 /// A directory and the file system that it is on.
 #[derive(Clone)]
@@ -85,8 +85,8 @@ impl DataDirectory {
     }
 
     /// The subdirectory of this `groups` directory that records the first disk of each peer.
-    pub(super) fn met(&self) -> Self {
-        self.below(MET)
+    pub(super) fn peer_disks_directory(&self) -> Self {
+        self.below(PEER_DISKS_DIR)
     }
 
     /// The directory of `group` within this data directory.
@@ -116,8 +116,8 @@ impl DataDirectory {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(failed("list", &self.dir)(error)),
         }
-        let made = self.files.create_dir(&self.dir);
-        made.map_err(failed("create", &self.dir))?;
+        let created = self.files.create_dir(&self.dir);
+        created.map_err(failed("create", &self.dir))?;
         if let Some(parent) = self.dir.parent() {
             let synced = self.files.sync_dir(parent);
             synced.map_err(failed("sync", parent))?;
@@ -131,7 +131,9 @@ impl DataDirectory {
     }
 
     /// Reads the `founding` files of a host's groups. That of a removed group holds only an LSN.
-    pub(super) fn found(&self) -> Result<SortedMap<GroupId, Founding>, StartError> {
+    pub(super) fn read_bootstrap_records(
+        &self,
+    ) -> Result<SortedMap<GroupId, Founding>, StartError> {
         self.groups().by_group()
     }
 
@@ -146,8 +148,8 @@ impl DataDirectory {
         let numbers = names.iter().filter_map(|name| name.parse().ok());
         let groups: BTreeSet<_> = numbers.map(GroupId).collect();
         let read = groups.into_iter().map(|group| {
-            let founding = Founding::read(&*self.files, &self.numbered(group).dir)?;
-            Ok(founding.map(|founding| (group, founding)))
+            let bootstrap_record = Founding::read(&*self.files, &self.numbered(group).dir)?;
+            Ok(bootstrap_record.map(|bootstrap_record| (group, bootstrap_record)))
         });
         read.filter_map(Result::transpose).collect()
     }
@@ -168,13 +170,15 @@ impl DataDirectory {
                 let file = Founding::file(&self.dir);
                 Err(StartError::NoFounding { group, file })
             }
-            founding => Ok(founding.unwrap_or_default()),
+            bootstrap_record => Ok(bootstrap_record.unwrap_or_default()),
         }
     }
 
     /// Deletes files of removed groups that a crash or an I/O error has left behind.
-    pub(super) fn finish_removals(&self, found: &SortedMap<GroupId, Founding>) {
-        let removed = found.iter().filter(|(_, founding)| is_tombstone(founding));
+    pub(super) fn finish_removals(&self, records_by_group: &SortedMap<GroupId, Founding>) {
+        let removed = records_by_group
+            .iter()
+            .filter(|(_, bootstrap_record)| is_tombstone(bootstrap_record));
         for (group, _) in removed {
             let directory = self.group(*group);
             let removed = directory
@@ -194,12 +198,14 @@ impl DataDirectory {
         &self,
         logged: impl Iterator<Item = GroupId>,
     ) -> Result<Vec<GroupId>, StartError> {
-        let found = self.found()?;
-        let logged = logged.filter(|group| *group != GROUP && !found.contains_key(group));
+        let records_by_group = self.read_bootstrap_records()?;
+        let logged =
+            logged.filter(|group| *group != GROUP && !records_by_group.contains_key(group));
         let mut others: BTreeSet<_> = logged.collect();
-        let kept = found.iter();
-        let kept = kept.filter(|(_, founding)| founding.protocol.is_some());
-        others.extend(kept.map(|(group, _)| *group));
+        let live_groups = records_by_group.iter();
+        let live_groups =
+            live_groups.filter(|(_, bootstrap_record)| bootstrap_record.protocol.is_some());
+        others.extend(live_groups.map(|(group, _)| *group));
         Ok(others.into_iter().collect())
     }
 
@@ -207,9 +213,9 @@ impl DataDirectory {
     /// other files.
     pub(super) fn remove(&self, last: Lsn) -> Result<(), StartError> {
         self.make()?;
-        let mut founding = Founding::default();
-        founding.removed = last;
-        let written = founding.write(&*self.files, &self.dir);
+        let mut bootstrap_record = Founding::default();
+        bootstrap_record.removed = last;
+        let written = bootstrap_record.write(&*self.files, &self.dir);
         written.map_err(failed("update of the founding file", &self.dir))?;
         self.remove_file(&self.dir.join(joins::FILE))?;
         self.remove_limit()?;
@@ -256,13 +262,13 @@ pub(super) fn replace_file(
 }
 
 /// Whether a group's replica was removed, and none has been started since.
-pub(super) fn is_tombstone(founding: &Founding) -> bool {
-    founding.removed > Lsn::ZERO && founding.protocol.is_none()
+pub(super) fn is_tombstone(bootstrap_record: &Founding) -> bool {
+    bootstrap_record.removed > Lsn::ZERO && bootstrap_record.protocol.is_none()
 }
 
 /// The initial members of a group, if its file lists them.
-pub(super) fn initial_members(founding: &Founding) -> Option<Vec<NodeId>> {
-    match &founding.founders {
+pub(super) fn initial_members(bootstrap_record: &Founding) -> Option<Vec<NodeId>> {
+    match &bootstrap_record.founders {
         Founders::Nodes(nodes) => Some(nodes.iter().copied().collect()),
         Founders::Unknown | Founders::InLog => None,
     }

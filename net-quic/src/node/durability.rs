@@ -60,7 +60,7 @@ pub(super) struct Opened {
     /// The records of each group that were not released.
     pub(super) records: BTreeMap<GroupId, GroupRecords>,
     /// The last LSN of each group.
-    pub(super) lasts: BTreeMap<GroupId, Lsn>,
+    pub(super) last_lsns: BTreeMap<GroupId, Lsn>,
     pub(super) report: wal::Report,
     /// `None` in memory.
     pub(super) lineage: Option<Arc<LineageStore>>,
@@ -69,7 +69,7 @@ pub(super) struct Opened {
 impl Opened {
     /// The groups that have ever written a record.
     pub(super) fn logged(&self) -> Vec<GroupId> {
-        let logged = self.lasts.iter().filter(|(_, last)| **last > Lsn::ZERO);
+        let logged = self.last_lsns.iter().filter(|(_, last)| **last > Lsn::ZERO);
         logged.map(|(group, _)| *group).collect()
     }
 }
@@ -92,7 +92,7 @@ pub(super) async fn open(
             boot: Boot(since.as_secs() as u32),
             disk_id: DiskId(u128::from(random_u64()?) << 64 | u128::from(random_u64()?)),
             records: BTreeMap::new(),
-            lasts: BTreeMap::new(),
+            last_lsns: BTreeMap::new(),
             report: wal::Report::default(),
             lineage: None,
         });
@@ -118,7 +118,7 @@ pub(super) async fn open(
         boot: opened.boot,
         disk_id: opened.disk,
         records,
-        lasts: last_lsns,
+        last_lsns,
         report: opened.report,
         lineage: Some(lineage),
     })

@@ -127,12 +127,12 @@ impl BootstrapFile {
     /// Passes the recorded disk IDs to `endpoint`, for ranking competing disks and for confirming
     /// bootstrap.
     pub(super) fn announce_disks_to(&self, endpoint: &Endpoint) {
-        let known_disks = self.known();
+        let known_disks = self.known_disks();
         endpoint.set_first_disks(&known_disks);
         endpoint.bootstrap().record(&known_disks);
     }
 
-    pub(super) fn known(&self) -> BTreeMap<NodeId, DiskId> {
+    pub(super) fn known_disks(&self) -> BTreeMap<NodeId, DiskId> {
         let mut known_disks = self.founding.disks.clone();
         known_disks.retain(|_, disk| !is_unknown(disk));
         known_disks
@@ -344,7 +344,10 @@ pub fn name_disks(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), St
 }
 
 /// Writes a new file that lists the nodes in `disks` as the initial members, with their disks.
-pub(crate) fn found(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> std::io::Result<()> {
+pub(crate) fn write_initial_members(
+    dir: &Path,
+    disks: &BTreeMap<NodeId, DiskId>,
+) -> std::io::Result<()> {
     let mut bootstrap_record = Founding::default();
     bootstrap_record.founders = Founders::Nodes(disks.keys().copied().collect());
     bootstrap_record.disks.clone_from(disks);

@@ -5,7 +5,7 @@
 //! the full nodes would write them into the reserve that they need to vote and restart. Unreachable
 //! nodes do not count as full, or one full disk and one restart would stop a group of three.
 
-use super::assembly::Ended;
+use super::assembly::ReplicaExit;
 use crate::{Endpoint, transport::snapshots::SnapshotTransfers};
 use consensus_core::{
     GroupId, NodeId,
@@ -36,7 +36,7 @@ pub(super) struct FullDisk {
 
 impl FullDisk {
     /// Watches the disk until the replica stops. A host's endpoint outlives its replicas.
-    pub(super) fn start(self, endpoint: &Endpoint, replica_exit: Ended) {
+    pub(super) fn start(self, endpoint: &Endpoint, replica_exit: ReplicaExit) {
         endpoint.spawn(async move {
             tokio::select! {
                 never = self.hand_over() => match never {},
@@ -81,7 +81,7 @@ impl FullDisk {
         let voters = view.peers.iter();
         let voters = voters.filter(|peer| votes(peer.node) && !peer.snapshot);
         let voters: Vec<_> = voters.map(|peer| peer.node).collect();
-        let space_reports = self.transfers.ask_room(voters).await;
+        let space_reports = self.transfers.query_free_space(voters).await;
         for to in successors(self.group, count, space_reports) {
             if !self.is_full() {
                 return true;

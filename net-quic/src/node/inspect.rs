@@ -32,14 +32,14 @@ pub(super) struct StatusSource {
     /// `None` without a replicated log.
     pub(super) checksums: Option<Arc<Checksums>>,
     /// Returns the connected nodes and the certificate's remaining validity.
-    pub(super) look: Box<dyn Fn() -> (Vec<NodeId>, Duration) + Send + Sync>,
+    pub(super) transport_status: Box<dyn Fn() -> (Vec<NodeId>, Duration) + Send + Sync>,
     pub(super) round_trips: Box<dyn Fn() -> BTreeMap<NodeId, Duration> + Send + Sync>,
     /// Returns the nodes to which this node maintains a connection.
     #[cfg(feature = "monitor")]
     pub(super) members: Box<dyn Fn() -> Vec<NodeId> + Send + Sync>,
     /// The protocol elects a leader, and cannot serve without one.
     #[cfg(feature = "monitor")]
-    pub(super) is_led: bool,
+    pub(super) needs_leader: bool,
     #[cfg(feature = "monitor")]
     pub(super) required_peers: super::readiness::RequiredPeers,
     /// The application runs on its own task, whose busy time is measured.
@@ -81,10 +81,10 @@ impl StatusSource {
         if let Some(obstacle) = self.participation.obstacle() {
             return Err(obstacle);
         }
-        if self.is_led && status.leader.is_none() {
+        if self.needs_leader && status.leader.is_none() {
             return Err("no leader is known".to_owned());
         }
-        let (mut connected, _) = (self.look)();
+        let (mut connected, _) = (self.transport_status)();
         self.participation.retain_compatible(&mut connected);
         let group = self.group.borrow().clone();
         let members = group.as_deref().filter(|_| status.log.is_some());
@@ -98,7 +98,7 @@ impl StatusSource {
 
     /// The status as JSON. Fields may be added, but never renamed.
     pub(super) fn text(&self) -> String {
-        let (connected, certificate_expires) = (self.look)();
+        let (connected, certificate_expires) = (self.transport_status)();
         let round_trips = (self.round_trips)();
         let status = self.watch.status();
         let snapshots = self.transfers.as_ref().map(|transfers| transfers.status());

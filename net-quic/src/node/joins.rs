@@ -92,7 +92,7 @@ pub(super) struct JoinRecord {
     pub(super) arrival: Arrival,
     /// The members that the replica assumes until it has received the log. They stand in for the
     /// initial members if this node was the only one.
-    pub(super) among: Vec<NodeId>,
+    pub(super) assumed_members: Vec<NodeId>,
 }
 
 impl JoinRecord {
@@ -104,7 +104,11 @@ impl JoinRecord {
                 format!("again {}", unnamed_from.unwrap_or_default().0)
             }
         };
-        let members: String = self.among.iter().map(|node| format!(" {node}")).collect();
+        let members: String = self
+            .assumed_members
+            .iter()
+            .map(|node| format!(" {node}"))
+            .collect();
         format!("{arrival} among{members}\n").repeat(2)
     }
 
@@ -122,7 +126,7 @@ impl JoinRecord {
         let members = members.collect::<Option<_>>()?;
         Some(Self {
             arrival,
-            among: members,
+            assumed_members: members,
         })
         .filter(|record| record.text() == text)
     }
@@ -181,7 +185,7 @@ mod tests {
             let (arrival, members) = (joins.into(), vec![NodeId(2), NodeId(30)]);
             let record = JoinRecord {
                 arrival,
-                among: members,
+                assumed_members: members,
             };
             let text = record.text();
             assert_eq!(JoinRecord::parse(&text), Some(record));

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_node_is_reported_once_until_it_is_heard_again() {
+    fn a_silent_node_is_reported_once_until_it_responds_again() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
         let silent = |time| last_seen.silent(time, &BTreeMap::new());
         last_seen

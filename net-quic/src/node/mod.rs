@@ -74,7 +74,7 @@ pub use application::{application_settings, stored_application};
 pub use durability::Durability;
 pub(crate) use durability::SNAPSHOTS;
 pub use error::StartError;
-pub(crate) use founding::found;
+pub(crate) use founding::write_initial_members;
 pub use founding::{check, name_disks};
 pub use host::{GroupState, Host, HostSettings, HostedGroup, ReplicaSettings};
 pub use joins::Joins;
@@ -321,7 +321,7 @@ impl<A: Runnable> RunningNode<A> {
 
     /// The certificate's expiry time, and the endpoint on which to reload it.
     pub(crate) fn certificate(&self) -> (tokio::sync::watch::Receiver<SystemTime>, Weak<Endpoint>) {
-        (self.endpoint.ends(), Arc::downgrade(&self.endpoint))
+        (self.endpoint.watch_expiry(), Arc::downgrade(&self.endpoint))
     }
 
     /// Uses another certificate, key and trusted authorities for every handshake from now on.
@@ -346,18 +346,18 @@ impl<A: Runnable> RunningNode<A> {
     /// # Errors
     /// The failure that stopped the node.
     pub async fn wait(&mut self) -> Result<(), NodeError> {
-        let ended = self.stopped().await;
+        let result = self.stopped().await;
         // Use a task, because the caller may cancel this future and wait again, or wait outside the
         // node's runtime.
-        let freeing = self.freeing.get_or_insert_with(|| {
+        let close_task = self.freeing.get_or_insert_with(|| {
             let endpoint = Arc::clone(&self.endpoint);
             let freed = free(self.transfers.clone(), endpoint, self.tenancy);
             self.endpoint.runtime().spawn(freed)
         });
-        if !freeing.is_finished() {
-            let _ = freeing.await;
+        if !close_task.is_finished() {
+            let _ = close_task.await;
         }
-        ended
+        result
     }
 
     /// Like [`wait`](Self::wait), but the address may still be in use.
@@ -382,9 +382,9 @@ impl<A: Runnable> RunningNode<A> {
         if may_lead_shards || self.running.status().leader == Some(self.id()) {
             transfer_leadership(&self.endpoint, vec![self.handle().clone()]).await;
         }
-        let ended = self.running.shutdown().await;
+        let result = self.running.shutdown().await;
         free(self.transfers, self.endpoint, self.tenancy).await;
-        ended
+        result
     }
 }
 

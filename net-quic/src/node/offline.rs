@@ -168,7 +168,7 @@ impl OfflineDirectory {
             directory.make()?;
             JoinRecord {
                 arrival,
-                among: members,
+                assumed_members: members,
             }
             .write(&directory)?;
         }
@@ -197,7 +197,11 @@ impl OfflineDirectory {
         let root = DataDirectory::real(&self.0);
         bootstrap::verify(&root)?;
         super::old_copy::verify(&root)?;
-        for directory in [root.clone(), root.groups(), root.groups().met()] {
+        for directory in [
+            root.clone(),
+            root.groups(),
+            root.groups().peer_disks_directory(),
+        ] {
             directory.founding(GROUP, false)?;
             directory.by_group()?;
         }
@@ -214,7 +218,7 @@ impl OfflineDirectory {
             limit.map_err(failed("read", &session_limit::file(&directory.dir)))?;
             let members = match (bootstrap_record.founders, joined) {
                 (Founders::Nodes(nodes), _) => Members::new(nodes),
-                (_, Some(joined)) => Members::new(joined.among),
+                (_, Some(joined)) => Members::new(joined.assumed_members),
                 (Founders::InLog, None) => Members::new([owner.node]),
                 (Founders::Unknown, None) => continue,
             };

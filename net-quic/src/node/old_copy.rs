@@ -248,7 +248,10 @@ impl LineageStore {
     /// Writes what has changed, unless the directory may have another owner. Blocks on the disk.
     fn store(&self) -> io::Result<()> {
         let mut stored = lock(&self.stored);
-        let own_lineage = self.witness.own().filter(|_| self.witness.is_log_open());
+        let own_lineage = self
+            .witness
+            .own_lineage()
+            .filter(|_| self.witness.is_log_open());
         let Some((own_lineage, &disk)) = own_lineage.zip(self.disk.get()) else {
             return Ok(());
         };

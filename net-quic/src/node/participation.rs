@@ -23,8 +23,8 @@ const REQUEST_WAITS: Duration = Duration::from_secs(1);
 pub fn cluster_settings<A: Algorithm>(options: &A::Options) -> BTreeMap<String, String> {
     let mut settings = A::cluster_settings(options);
     settings.push(("algorithm", A::NAME.to_owned()));
-    let owned = |(name, value): (&str, String)| (name.to_owned(), value);
-    settings.into_iter().map(owned).collect()
+    let to_owned = |(name, value): (&str, String)| (name.to_owned(), value);
+    settings.into_iter().map(to_owned).collect()
 }
 
 /// The conditions under which a replica is cut off from its group: it waits for bootstrap, may have
@@ -78,8 +78,8 @@ impl Participation {
             Some(awaited) if awaited.is_empty() => Some("bootstrap is completing".to_owned()),
             Some(awaited) => Some(describe_wait(&awaited)),
             None => {
-                if let Some(doubt) = self.doubt() {
-                    return Some(doubt.to_string());
+                if let Some(uncertainty) = self.doubt() {
+                    return Some(uncertainty.to_string());
                 }
                 // With a leader the replica has a quorum, so the differing nodes are learners or
                 // non-members.

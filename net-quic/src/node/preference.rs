@@ -207,7 +207,7 @@ impl Preferences {
                 };
                 // A node with a full disk would transfer leadership back.
                 if let Some(transfers) = &transfers
-                    && transfers.ask_room([to]).await.get(&to) == Some(&Some(false))
+                    && transfers.query_free_space([to]).await.get(&to) == Some(&Some(false))
                 {
                     tracing::debug!(%to, "not transferring leadership to the preferred node: its disk is full");
                     self.with(|now| now.note_full(to));
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_heard_at_every_third_look_leads_and_one_that_hangs_does_not() {
+    fn a_node_that_is_active_at_every_third_check_leads_and_a_hung_node_does_not() {
         assert_eq!(
             transfer_check(|check| check % 3 == 0),
             Some(STABLE_CHECKS + 2)

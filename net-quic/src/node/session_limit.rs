@@ -161,7 +161,7 @@ impl PendingLimit {
         let Some(transfers) = transfers.map(Arc::clone) else {
             return;
         };
-        transfers.tell_limit(self.limit());
+        transfers.register_limit(self.limit());
         let Some(directory) = self.unsaved_in else {
             return;
         };
@@ -175,7 +175,7 @@ impl PendingLimit {
             };
             if let Some(limit_query) = limit_query {
                 let peer_limit = tokio::select! {
-                    told = transfers.ask_limit(&limit, limit_query) => told,
+                    told = transfers.query_limit(&limit, limit_query) => told,
                     // The only member of a group makes progress without any peer.
                     _ = watch.wait_until_applied(Index(1)) => None,
                 };

@@ -21,18 +21,21 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// The groups that have unreleased records in the log.
 fn logged(log: &Inspection) -> impl Iterator<Item = GroupId> {
-    let mut lasts = BTreeMap::<GroupId, Lsn>::new();
+    let mut last_lsns = BTreeMap::<GroupId, Lsn>::new();
     let mut released = BTreeMap::<GroupId, Lsn>::new();
     for segment in &log.segments {
         let records = segment.records.iter();
-        lasts.extend(records.map(|(group, range)| (*group, range.last)));
+        last_lsns.extend(records.map(|(group, range)| (*group, range.last)));
         released.extend(&segment.released);
     }
-    let is_kept = move |(group, last): &(GroupId, Lsn)| {
+    let is_retained = move |(group, last): &(GroupId, Lsn)| {
         let before = released.get(group);
         before.is_none_or(|before| last >= before)
     };
-    lasts.into_iter().filter(is_kept).map(|(group, _)| group)
+    last_lsns
+        .into_iter()
+        .filter(is_retained)
+        .map(|(group, _)| group)
 }
 
 fn directory(log: &Inspection) -> DataDirectory {
@@ -54,8 +57,9 @@ pub(crate) fn other_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError>
 /// # Errors
 /// If the directory cannot be read.
 pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
-    let founding = Founding::read(&RealFileSystem, &log.dir)?;
-    let was_started = founding.is_some_and(|founding| founding.protocol.is_some());
+    let bootstrap_record = Founding::read(&RealFileSystem, &log.dir)?;
+    let was_started =
+        bootstrap_record.is_some_and(|bootstrap_record| bootstrap_record.protocol.is_some());
     let has_first = was_started || logged(log).any(|group| group == GROUP);
     let first = has_first.then_some(GROUP).into_iter();
     Ok(first.chain(other_groups(log)?).collect())
@@ -81,9 +85,9 @@ pub fn check_stored<A: Runnable>(
     let settings = super::cluster_settings::<A>(options);
     for group in groups {
         let is_written = written.contains(&group);
-        let kept =
+        let bootstrap_file =
             BootstrapFile::check(&directory(log).group(group), (group, is_written), &expected)?;
-        let contradiction = kept.contradiction().filter(|_| is_written);
+        let contradiction = bootstrap_file.contradiction().filter(|_| is_written);
         contradiction.map_or(Ok(()), Err)?;
         super::permanent::check(&directory(log).group(group), &settings, is_written)?;
         // Only a single-group node can have shards, and only its records show their number.

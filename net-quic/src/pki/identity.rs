@@ -103,16 +103,19 @@ fn chain_expiry(chain: &[CertificateDer<'_>], trust: &[CertificateDer<'_>]) -> O
             .map(|(_, parsed)| parsed)
     }
     let trusted: Vec<_> = trust.iter().filter_map(parse).collect();
-    let own = parse(chain.first()?)?;
+    let leaf = parse(chain.first()?)?;
     let others: Vec<_> = chain.iter().skip(1).filter_map(parse).collect();
-    let mut left: Vec<_> = others.iter().collect();
-    let (mut earliest, mut issuer) = (end(&own), own.issuer().as_raw());
-    while !trusted.iter().any(|one| one.subject().as_raw() == issuer) {
+    let mut remaining: Vec<_> = others.iter().collect();
+    let (mut earliest, mut issuer) = (end(&leaf), leaf.issuer().as_raw());
+    while !trusted
+        .iter()
+        .any(|candidate| candidate.subject().as_raw() == issuer)
+    {
         // Visit each certificate only once: a root is its own issuer and would loop forever.
-        let is_issuer = |one: &&X509Certificate<'_>| one.subject().as_raw() == issuer;
-        let (found, others) = left.into_iter().partition::<Vec<_>, _>(is_issuer);
-        left = others;
-        let Some(next) = found.into_iter().max_by_key(|one| end(one)) else {
+        let is_issuer = |candidate: &&X509Certificate<'_>| candidate.subject().as_raw() == issuer;
+        let (issuers, others) = remaining.into_iter().partition::<Vec<_>, _>(is_issuer);
+        remaining = others;
+        let Some(next) = issuers.into_iter().max_by_key(|candidate| end(candidate)) else {
             break;
         };
         earliest = earliest.min(end(next));
@@ -363,12 +366,14 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetErro
         let file = file.to_owned();
         return Err(NetError::KeyExposed { file, mode });
     }
-    let none = || NetError::Pem {
+    let missing_key = || NetError::Pem {
         file: file.to_owned(),
         what: "private key",
     };
     let blocks = match pem_file::read(file)? {
-        pem_file::Content::Der(der) => return PrivateKeyDer::try_from(der).map_err(|_| none()),
+        pem_file::Content::Der(der) => {
+            return PrivateKeyDer::try_from(der).map_err(|_| missing_key());
+        }
         pem_file::Content::Blocks(blocks) => blocks,
     };
     let keys = blocks
@@ -377,7 +382,7 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, NetErro
     let keys: Vec<_> = keys.collect();
     let refuse = |line, problem| Err(pem_file::problem_at(file, line, problem));
     match &keys[..] {
-        [] => Err(none()),
+        [] => Err(missing_key()),
         [key] if key.is_encrypted => refuse(
             key.line,
             "the private key is encrypted, and a node cannot prompt for a password: decrypt it \
@@ -403,12 +408,12 @@ const fn is_exposed(mode: u32) -> bool {
 
 /// Fails if a key file that was created owner-only has the wider mode `found`. FAT, and Windows
 /// drives in WSL, silently give all files the same mode.
-fn check_mode_preserved(found: u32) -> io::Result<()> {
-    if is_exposed(found) {
+fn check_mode_preserved(actual_mode: u32) -> io::Result<()> {
+    if is_exposed(actual_mode) {
         return Err(io::Error::other(format!(
             "its file system does not support permissions, so others could read it (mode {:o}): \
              choose a directory on another file system",
-            found & 0o7777
+            actual_mode & 0o7777
         )));
     }
     Ok(())
@@ -476,22 +481,22 @@ mod tests {
     #[test]
     fn a_key_is_not_written_where_others_could_read_it() {
         assert!(check_mode_preserved(0o100_600).is_ok());
-        for (mode, shown) in [(0o100_755, "mode 755"), (0o100_640, "mode 640")] {
+        for (mode, expected) in [(0o100_755, "mode 755"), (0o100_640, "mode 640")] {
             let error = check_mode_preserved(mode).unwrap_err().to_string();
-            assert!(error.contains(shown), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     fn certificate(name: &str, issuer: &str, last_year: i32) -> CertificateDer<'static> {
         let key = KeyPair::generate().unwrap();
-        let mut own = CertificateParams::default();
-        let mut other = own.clone();
-        own.distinguished_name.push(DnType::CommonName, name);
+        let mut params = CertificateParams::default();
+        let mut other = params.clone();
+        params.distinguished_name.push(DnType::CommonName, name);
         other.distinguished_name.push(DnType::CommonName, issuer);
-        own.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
         let name = uri(ClusterId(7), Role::Client).try_into().unwrap();
-        own.subject_alt_names = vec![SanType::URI(name)];
-        let signed = own.signed_by(&key, &Issuer::from_params(&other, &key));
+        params.subject_alt_names = vec![SanType::URI(name)];
+        let signed = params.signed_by(&key, &Issuer::from_params(&other, &key));
         signed.unwrap().into()
     }
 
@@ -499,11 +504,11 @@ mod tests {
     #[test]
     fn identity_expires_with_the_earliest_certificate_that_peers_verify() {
         let [root, other] = ["root", "other"].map(|name| certificate(name, name, 2099));
-        let own = certificate("client", "between", 2060);
+        let leaf = certificate("client", "between", 2060);
         // A renewal may leave the old certificate in the file.
         let [old, renewed] = [2020, 2050].map(|year| certificate("between", "root", year));
-        let end = |one| Name::of(one).unwrap().not_after;
-        let chain = vec![own.clone(), old, renewed.clone(), root.clone()];
+        let end = |candidate| Name::of(candidate).unwrap().not_after;
+        let chain = vec![leaf.clone(), old, renewed.clone(), root.clone()];
         let end_by = |trusted: &CertificateDer<'static>| {
             let key = PrivatePkcs8KeyDer::from(Vec::new()).into();
             let identity = Identity::new(chain.clone(), key, vec![trusted.clone()]);
@@ -512,6 +517,6 @@ mod tests {
         assert_eq!(end_by(&root), end(&renewed));
         assert_eq!(end_by(&other), end(&renewed));
         // Verifiers ignore the rest of the chain once they reach a trusted CA.
-        assert_eq!(end_by(&renewed), end(&own));
+        assert_eq!(end_by(&renewed), end(&leaf));
     }
 }

@@ -176,8 +176,13 @@ pub fn create_cluster<A: Runnable>(
         }
         Source::Registers(_) => return Err(RecoveryError::NoQuorum),
     };
-    let never = AtomicBool::new(false);
-    write::<A>(options.cancelled.unwrap_or(&never), groups, dir, addresses)
+    let never_cancelled = AtomicBool::new(false);
+    write::<A>(
+        options.cancelled.unwrap_or(&never_cancelled),
+        groups,
+        dir,
+        addresses,
+    )
 }
 
 fn write<A: Runnable>(
@@ -187,7 +192,9 @@ fn write<A: Runnable>(
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let mut snapshots = groups.iter().filter_map(|group| group.snapshot.as_ref());
-    if let Some(checkpoint) = snapshots.find(|found| !found.manifest().id.is_self_contained()) {
+    if let Some(checkpoint) =
+        snapshots.find(|candidate| !candidate.manifest().id.is_self_contained())
+    {
         return Err(RecoveryError::NeedsState(checkpoint.file().to_owned()));
     }
     let member = |node| Member {
@@ -204,9 +211,9 @@ fn write<A: Runnable>(
         group.history = std::mem::take(&mut group.history).founded_by(&members);
     }
     let cluster = ClusterDir::at(dir, addresses);
-    let is_new = cluster.create(|making| {
+    let is_new = cluster.create(|staging| {
         for node in nodes {
-            seed::seed::<A>(stopped, &making.data(node), &groups)?;
+            seed::seed::<A>(stopped, &staging.data(node), &groups)?;
         }
         Ok::<_, RecoveryError>(())
     })?;

@@ -63,7 +63,7 @@ pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
         return Err(RecoveryError::HasLog(applied));
     }
     let draft = TempDirectory(naming::unfinished(dir));
-    let backup = keep::<A, S>(state, &draft.0)?;
+    let backup = write_snapshot::<A, S>(state, &draft.0)?;
     create_cluster::<A>(
         Source::Backup(&backup),
         dir,
@@ -113,7 +113,7 @@ impl<S: StateMachine> StateMachine for InitialState<S> {
 }
 
 /// Writes the state to `directory` as a snapshot at the first log index.
-fn keep<A: LogProtocol, S: StateMachine + 'static>(
+fn write_snapshot<A: LogProtocol, S: StateMachine + 'static>(
     state: S,
     directory: &Path,
 ) -> Result<Backup, RecoveryError> {
@@ -121,9 +121,9 @@ fn keep<A: LogProtocol, S: StateMachine + 'static>(
     let mut service = LogService::new(NodeId(1), InitialState(state), Limits::default());
     // A node without data requests the first entry, and is sent the snapshot only if the snapshot
     // covers that entry. So apply a no-op there.
-    let mut nothing = Commands::default();
-    nothing.push(b"");
-    let first = nothing.place(Place {
+    let mut no_commands = Commands::default();
+    no_commands.push(b"");
+    let first = no_commands.place(Place {
         first: FIRST,
         epoch,
         previous: Epoch::ZERO,
@@ -140,6 +140,6 @@ fn keep<A: LogProtocol, S: StateMachine + 'static>(
         size: 0,
     };
     let store = SnapshotStore::open(Arc::new(RealFileSystem), directory, ClusterId::default())?;
-    let kept = store.keep(&manifest, service.frozen())?;
-    Ok(Backup::in_folder(directory, &kept)?)
+    let saved = store.keep(&manifest, service.frozen())?;
+    Ok(Backup::in_folder(directory, &saved)?)
 }

@@ -67,19 +67,20 @@ impl HostSurvivor {
         let mut groups = BTreeMap::new();
         for group in candidates {
             let directory = group_dir(dir, group);
-            let founding = read_founding(&directory)?;
+            let bootstrap_record = read_founding(&directory)?;
             let records = records.remove(&group).unwrap_or_default();
             let newest_snapshot = || Backup::newest_in(&directory.join(SNAPSHOTS));
             // A removed replica leaves a file without a protocol. If that file is unreadable too,
             // only the group's data shows whether it exists.
-            let has_replica = founding.protocol.is_some()
-                || founding.removed == Lsn::ZERO
+            let has_replica = bootstrap_record.protocol.is_some()
+                || bootstrap_record.removed == Lsn::ZERO
                     && (!records.is_empty() || newest_snapshot().is_some());
             if !has_replica {
                 continue;
             }
-            let is_lost = founding.protocol.is_none() && records.is_empty();
-            let logged = Survivor::of_records::<A>(&stopped, group, founding, records, is_damaged);
+            let is_lost = bootstrap_record.protocol.is_none() && records.is_empty();
+            let logged =
+                Survivor::of_records::<A>(&stopped, group, bootstrap_record, records, is_damaged);
             let logged = match logged {
                 Ok(survivor) if !is_damaged && !is_lost => {
                     groups.insert(group, Some(survivor));
@@ -99,7 +100,7 @@ impl HostSurvivor {
                 logged.is_some_and(|logged| logged.covers(snapshot.manifest()))
             };
             let snapshot = newest_snapshot().filter(|snapshot| !is_covered(snapshot));
-            let snapshot = snapshot.map(|found| Survivor::of_snapshot(&stopped, group, found));
+            let snapshot = snapshot.map(|backup| Survivor::of_snapshot(&stopped, group, backup));
             groups.insert(group, snapshot.or(logged));
         }
         Ok(Self {

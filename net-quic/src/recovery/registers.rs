@@ -56,7 +56,7 @@ impl RegisterSurvivors {
             .collect::<Result<_, RecoveryError>>()?;
         let first = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
         let (mut acceptors, mut intact, mut warnings) = (Vec::new(), BTreeSet::new(), Vec::new());
-        for (node, founding) in &nodes {
+        for (node, bootstrap_record) in &nodes {
             let log = &node.log;
             if log.cluster != first.cluster {
                 return Err(RecoveryError::DifferentClusters([
@@ -64,7 +64,7 @@ impl RegisterSurvivors {
                     log.dir.clone(),
                 ]));
             }
-            acceptors.push(read_acceptor::<A>(node, founding)?);
+            acceptors.push(read_acceptor::<A>(node, bootstrap_record)?);
             if let Some(reason) = missing_writes(node, &nodes) {
                 let dir = log.dir.display();
                 warnings.push(format!("{dir} does not count towards the quorum: {reason}"));
@@ -72,12 +72,13 @@ impl RegisterSurvivors {
                 intact.insert(log.node);
             }
         }
-        let members = nodes
-            .iter()
-            .find_map(|(_, founding)| match &founding.founders {
-                Founders::Nodes(members) => Some(members.len()),
-                Founders::Unknown | Founders::InLog => None,
-            });
+        let members =
+            nodes
+                .iter()
+                .find_map(|(_, bootstrap_record)| match &bootstrap_record.founders {
+                    Founders::Nodes(members) => Some(members.len()),
+                    Founders::Unknown | Founders::InLog => None,
+                });
         let stored: Vec<_> = dirs
             .iter()
             .map(|dir| permanent::read(&RealFileSystem, dir))
@@ -88,13 +89,13 @@ impl RegisterSurvivors {
             let assumed: Vec<_> = assumed
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect();
-            let listed: Vec<_> = assumed
+            let assignments: Vec<_> = assumed
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect();
             warnings.push(format!(
                 "no directory records the quorum sizes; assuming {}",
-                listed.join(", ")
+                assignments.join(", ")
             ));
             Some(assumed.into_iter().collect())
         } else {
@@ -177,14 +178,17 @@ fn missing_writes(node: &StoppedNode, all: &[(StoppedNode, Founding)]) -> Option
     }
     let mut recorded = all
         .iter()
-        .filter_map(|(_, founding)| founding.disks.get(&log.node));
+        .filter_map(|(_, bootstrap_record)| bootstrap_record.disks.get(&log.node));
     let original = recorded.find(|disk| **disk != log.disk)?;
     Some(format!("node {} had disk {original}", log.node))
 }
 
-fn read_acceptor<A: Runnable>(node: &StoppedNode, founding: &Founding) -> Result<A, RecoveryError> {
+fn read_acceptor<A: Runnable>(
+    node: &StoppedNode,
+    bootstrap_record: &Founding,
+) -> Result<A, RecoveryError> {
     let (log, dir) = (&node.log, &node.log.dir);
-    check_protocol::<A>(dir, founding.protocol.as_deref().unwrap_or(A::NAME))?;
+    check_protocol::<A>(dir, bootstrap_record.protocol.as_deref().unwrap_or(A::NAME))?;
     let groups = other_groups(log).map_err(|error| invalid(dir, error))?;
     if !groups.is_empty() {
         return Err(invalid(
@@ -208,12 +212,12 @@ fn read_acceptor<A: Runnable>(node: &StoppedNode, founding: &Founding) -> Result
     A::recover(config, Boot::OFFLINE, records).map_err(|error| invalid(dir, error))
 }
 
-fn check_protocol<A: Runnable>(dir: &Path, found: &str) -> Result<(), RecoveryError> {
-    match found == A::NAME {
+fn check_protocol<A: Runnable>(dir: &Path, stored_protocol: &str) -> Result<(), RecoveryError> {
+    match stored_protocol == A::NAME {
         true => Ok(()),
         false => Err(RecoveryError::OtherProtocol {
             dir: dir.to_owned(),
-            found: found.to_owned(),
+            found: stored_protocol.to_owned(),
             expected: A::NAME,
         }),
     }

@@ -80,11 +80,11 @@ pub(super) fn seed<A: Runnable>(
     let files = RealFileSystem;
     let (identity, _) = wal::whose(data)?;
     // The file names the initial members and their disks, which are the same for every group.
-    let mut founding = Founding::read(&files, data)?.unwrap_or_default();
-    founding.protocol = Some(A::NAME.to_owned());
+    let mut bootstrap_record = Founding::read(&files, data)?.unwrap_or_default();
+    bootstrap_record.protocol = Some(A::NAME.to_owned());
     let progress = Progress::default();
     let mut opened = Wal::open(data, identity, wal::Options::default(), progress.clone())?;
-    let mut lasts = Vec::new();
+    let mut last_lsns = Vec::new();
     for seed_data in groups {
         let (group, dir) = (seed_data.group, group_dir(data, seed_data.group));
         if group != GROUP {
@@ -113,7 +113,7 @@ pub(super) fn seed<A: Runnable>(
                 push(&|out| record.encode(out));
             }
         }
-        lasts.push((group, batch.last()));
+        last_lsns.push((group, batch.last()));
         opened.wal.append(forced(batch));
         if let Some(sessions_max) = seed_data.sessions_max {
             let written = session_limit::write(&files, &dir, sessions_max);
@@ -127,7 +127,7 @@ pub(super) fn seed<A: Runnable>(
             let marked = disk_state::mark_unstarted(&files, &dir);
             marked.map_err(failed("marking as new", &dir))?;
         }
-        let written = founding.write(&files, &dir);
+        let written = bootstrap_record.write(&files, &dir);
         written.map_err(failed("writing the initial members into", &dir))?;
     }
     // Dropping the WAL writes and syncs pending appends.
@@ -136,10 +136,10 @@ pub(super) fn seed<A: Runnable>(
     let is_durable =
         |(group, last): &(GroupId, Lsn)| status.durable.get(group).unwrap_or(&Lsn::ZERO) >= last;
     match &status.failure {
-        None if lasts.iter().all(is_durable) => Ok(()),
+        None if last_lsns.iter().all(is_durable) => Ok(()),
         failure => {
-            let why = failure.clone().unwrap_or("the disk is full".to_owned());
-            Err(failed("writing the log in", data)(io::Error::other(why)))
+            let reason = failure.clone().unwrap_or("the disk is full".to_owned());
+            Err(failed("writing the log in", data)(io::Error::other(reason)))
         }
     }
 }
@@ -159,11 +159,11 @@ fn copy_snapshot(
         let chunks = backup.chunks()?;
         let chunks = chunks.take_while(|_| !stopped.load(Relaxed));
         let chunks = chunks.map_while(|chunk| chunk.map_err(|error| damage = Some(error)).ok());
-        let kept = store.keep(manifest, chunks)?;
+        let saved = store.keep(manifest, chunks)?;
         if let Some(damage) = damage {
             return Err(damage.into());
         }
-        *manifest = kept;
+        *manifest = saved;
     }
     // This also catches a snapshot that was truncated by the cancellation above.
     match stopped.load(Relaxed) {

@@ -56,8 +56,8 @@ impl StoppedNode {
         if is_damaged {
             return wal::read_damaged_groups(files, dir, groups);
         }
-        let lasts = groups.into_iter().map(|group| (group, Lsn::ZERO)).collect();
-        let read = wal::read_short_groups(files, dir, &lasts, usize::MAX)?;
+        let last_lsns = groups.into_iter().map(|group| (group, Lsn::ZERO)).collect();
+        let read = wal::read_short_groups(files, dir, &last_lsns, usize::MAX)?;
         let unlimited = |(group, records): (_, Option<_>)| (group, records.expect("no size limit"));
         Ok(read.into_iter().map(unlimited).collect())
     }
@@ -68,7 +68,7 @@ impl StoppedNode {
 pub(super) fn read_founding(dir: &Path) -> Result<Founding, OpenError> {
     match Founding::read(&RealFileSystem, dir) {
         Err(OpenError::Damaged(_) | OpenError::Io { .. }) => Ok(Founding::default()),
-        founding => Ok(founding?.unwrap_or_default()),
+        bootstrap_record => Ok(bootstrap_record?.unwrap_or_default()),
     }
 }
 
@@ -101,13 +101,13 @@ mod tests {
     fn a_disk_that_is_mounted_read_only_is_locked_without_a_write() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lock");
-        let held = RealFileSystem.lock(&file).unwrap();
+        let lock = RealFileSystem.lock(&file).unwrap();
         let after = |kind: io::ErrorKind| or_lock_read_only(&file, Err(kind.into()));
-        let found = after(io::ErrorKind::ReadOnlyFilesystem).unwrap();
-        assert!(matches!(found, Some(None)), "a node runs on it");
-        drop(held);
-        let found = after(io::ErrorKind::ReadOnlyFilesystem).unwrap();
-        assert!(matches!(found, Some(Some(_))), "no node does");
+        let result = after(io::ErrorKind::ReadOnlyFilesystem).unwrap();
+        assert!(matches!(result, Some(None)), "a node runs on it");
+        drop(lock);
+        let result = after(io::ErrorKind::ReadOnlyFilesystem).unwrap();
+        assert!(matches!(result, Some(Some(_))), "no node does");
         assert!(after(io::ErrorKind::PermissionDenied).is_err());
     }
 }

@@ -91,24 +91,24 @@ impl Survivor {
                 groups,
             });
         }
-        let founding = read_founding(dir)?;
-        Self::of_records::<A>(&stopped, GROUP, founding, records, is_damaged)
+        let bootstrap_record = read_founding(dir)?;
+        Self::of_records::<A>(&stopped, GROUP, bootstrap_record, records, is_damaged)
     }
 
     /// Recovers the node's replica of `group` from its records.
     pub(super) fn of_records<A: Runnable>(
         stopped: &StoppedNode,
         group: GroupId,
-        founding: Founding,
+        bootstrap_record: Founding,
         mut records: Vec<Recovered>,
         is_damaged: bool,
     ) -> Result<Self, RecoveryError> {
         let (dir, node) = (group_dir(&stopped.log.dir, group), stopped.log.node);
-        if let Some(found) = founding.protocol.filter(|name| name != A::NAME) {
+        if let Some(stored_protocol) = bootstrap_record.protocol.filter(|name| name != A::NAME) {
             let expected = A::NAME;
             return Err(RecoveryError::OtherProtocol {
                 dir,
-                found,
+                found: stored_protocol,
                 expected,
             });
         }
@@ -117,12 +117,12 @@ impl Survivor {
             reason,
         };
         // These belong to an earlier replica that was removed from this node.
-        records.retain(|record| record.lsn > founding.removed);
+        records.retain(|record| record.lsn > bootstrap_record.removed);
         let decode = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
         let records: Result<Vec<_>, DecodeError> = records.into_iter().map(decode).collect();
         let records = records.map_err(|error| invalid_records(error.to_string()))?;
         // The initial members affect only the old group's membership, which is not carried over.
-        let initial_members = match founding.founders {
+        let initial_members = match bootstrap_record.founders {
             Founders::Nodes(nodes) => Members::new(nodes),
             Founders::Unknown | Founders::InLog => Members::new([node]),
         };
@@ -173,13 +173,13 @@ impl Survivor {
     /// from another survivor of the same group. Without the limit, a recovery
     /// may reject a survivor.
     pub fn share_session_limit(survivors: &mut [Self]) {
-        let known = survivors.iter().filter_map(|survivor| {
+        let known_limits = survivors.iter().filter_map(|survivor| {
             let sessions_max = survivor.sessions_max.as_ref().ok()?.as_ref()?;
             Some(((survivor.cluster, survivor.group), *sessions_max))
         });
-        let known: SortedMap<_, _> = known.collect();
+        let known_limits: SortedMap<_, _> = known_limits.collect();
         for survivor in survivors {
-            if let Some(sessions_max) = known.get(&(survivor.cluster, survivor.group))
+            if let Some(sessions_max) = known_limits.get(&(survivor.cluster, survivor.group))
                 && !matches!(survivor.sessions_max, Ok(Some(_)))
             {
                 survivor.sessions_max = Ok(Some(*sessions_max));
@@ -270,9 +270,9 @@ impl Survivor {
             Ok(sessions_max) => *sessions_max,
             // The snapshot also contains the limit.
             Err(_) if self.snapshot.is_some() => None,
-            Err(why) => {
+            Err(error) => {
                 let file = session_limit::file(&group_dir(&self.dir, self.group));
-                return Err(failed("reading", &file)(io::Error::other(why.clone())));
+                return Err(failed("reading", &file)(io::Error::other(error.clone())));
             }
         };
         Ok(SeedData {
@@ -313,12 +313,12 @@ mod tests {
     fn survivor(node: u16, entries: u64, accepted: u64, committed: u64) -> Survivor {
         let mut commands = Commands::default();
         (0..entries).for_each(|_| commands.push(b"x"));
-        let place = Place {
+        let position = Place {
             first: Index(1),
             ..Place::default()
         };
         let mut history = History::default();
-        assert!(history.follow_with(&commands.place(place)));
+        assert!(history.follow_with(&commands.place(position)));
         history.accepted = Epoch::of_term(accepted);
         history.committed = Index(committed);
         Survivor {
@@ -343,9 +343,9 @@ mod tests {
             coming: Vec::new(),
             size: 0,
         };
-        let held = survivor(1, 100, 2, 80);
-        assert!(held.covers(&snapshot(100, 2)) && !held.covers(&snapshot(101, 2)));
-        assert!(held.covers(&snapshot(80, 3)) && !held.covers(&snapshot(90, 3)));
+        let full_log = survivor(1, 100, 2, 80);
+        assert!(full_log.covers(&snapshot(100, 2)) && !full_log.covers(&snapshot(101, 2)));
+        assert!(full_log.covers(&snapshot(80, 3)) && !full_log.covers(&snapshot(90, 3)));
     }
 
     /// One flipped bit in a tiny file must not make all survivors' data unrecoverable.
@@ -357,7 +357,7 @@ mod tests {
         };
         let error = damaged().seed_data().map(|_| ()).unwrap_err().to_string();
         assert!(error.contains("sessions") && error.ends_with("it is damaged"));
-        let knows = Survivor {
+        let with_limit = Survivor {
             sessions_max: Ok(Some(7)),
             ..survivor(2, 90, 1, 80)
         };
@@ -365,7 +365,7 @@ mod tests {
             cluster: ClusterId(8),
             ..damaged()
         };
-        let mut survivors = [damaged(), knows, other];
+        let mut survivors = [damaged(), with_limit, other];
         Survivor::share_session_limit(&mut survivors);
         assert_eq!(survivors[0].seed_data().unwrap().sessions_max, Some(7));
         assert!(survivors[2].seed_data().is_err(), "of another cluster");
@@ -373,14 +373,20 @@ mod tests {
 
     #[test]
     fn the_best_log_lacks_nothing_that_is_known_to_be_committed() {
-        let of = |survivors: [Survivor; 2]| Survivor::best(&survivors).map(Survivor::node);
+        let best_node = |survivors: [Survivor; 2]| Survivor::best(&survivors).map(Survivor::node);
         // One log was learned under an old epoch; the other is shorter but accepted under a newer
         // one.
         let learned = || survivor(1, 100, 1, 100);
-        assert_eq!(of([learned(), survivor(2, 90, 2, 80)]), Some(NodeId(1)));
-        assert_eq!(of([learned(), survivor(2, 101, 2, 80)]), Some(NodeId(2)));
         assert_eq!(
-            of([survivor(1, 100, 1, 50), survivor(2, 90, 2, 80)]),
+            best_node([learned(), survivor(2, 90, 2, 80)]),
+            Some(NodeId(1))
+        );
+        assert_eq!(
+            best_node([learned(), survivor(2, 101, 2, 80)]),
+            Some(NodeId(2))
+        );
+        assert_eq!(
+            best_node([survivor(1, 100, 1, 50), survivor(2, 90, 2, 80)]),
             Some(NodeId(2))
         );
     }

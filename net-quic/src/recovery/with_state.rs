@@ -78,9 +78,9 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     let manifest = store.keep(&manifest, service.frozen())?;
     seed_data.snapshot = Some(Backup::in_folder(&directory, &manifest)?);
 
-    let later = history.runs.iter();
-    let later = later.filter_map(|run| run.cut(index.next()..run.last().next()));
-    history.runs = later.collect();
+    let later_runs = history.runs.iter();
+    let later_runs = later_runs.filter_map(|run| run.cut(index.next()..run.last().next()));
+    history.runs = later_runs.collect();
     history.committed = history.committed.max(index);
     history.snapshot = Some(manifest);
     Ok(seed_data)

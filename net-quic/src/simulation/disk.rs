@@ -175,11 +175,11 @@ impl Disk {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
-        let known = self.inodes.entry(file.metadata()?.ino()).or_default();
-        Ok(Some(known.upgrade().unwrap_or_else(|| {
+        let tracked = self.inodes.entry(file.metadata()?.ino()).or_default();
+        Ok(Some(tracked.upgrade().unwrap_or_else(|| {
             let journal = Mutex::default();
             let inode = Arc::new(Inode { file, journal });
-            *known = Arc::downgrade(&inode);
+            *tracked = Arc::downgrade(&inode);
             inode
         })))
     }
@@ -212,7 +212,9 @@ impl Disk {
         let length = inode.length()?;
         match &change {
             Change::Length(new) => self.resize(length, *new)?,
-            Change::Write(at, bytes) => self.resize(length, length.max(at + bytes.len() as u64))?,
+            Change::Write(offset, bytes) => {
+                self.resize(length, length.max(offset + bytes.len() as u64))?
+            }
         }
         let mut journal = lock(&inode.journal);
         let journal = match &mut *journal {
@@ -225,7 +227,7 @@ impl Disk {
         };
         match &change {
             Change::Length(new) => inode.file.set_len(*new)?,
-            Change::Write(at, bytes) => inode.file.write_all_at(bytes, *at)?,
+            Change::Write(offset, bytes) => inode.file.write_all_at(bytes, *offset)?,
         }
         journal.unsynced.push(change);
         if !self.dirty.iter().any(|dirty| Arc::ptr_eq(dirty, inode)) {
@@ -258,10 +260,10 @@ impl Disk {
         }
         let mut names = BTreeMap::new();
         for relinks in self.relinks.drain(..) {
-            let is_kept = survives();
+            let is_retained = survives();
             for relink in relinks {
                 let target = names.entry(relink.path).or_insert(relink.before);
-                if is_kept {
+                if is_retained {
                     *target = relink.after;
                 }
             }
@@ -334,7 +336,7 @@ impl SimulatedFiles {
         }
         match disk.trap.take() {
             None => {}
-            Some((trap, left @ 1..)) => disk.trap = Some((trap, left - 1)),
+            Some((trap, remaining @ 1..)) => disk.trap = Some((trap, remaining - 1)),
             Some((trap, 0)) => {
                 context.log(format_args!(
                     "fault: {trap:?} at the file operation {operation:?}"
@@ -352,12 +354,12 @@ impl SimulatedFiles {
     /// Begins a read, unless a fault hits it.
     fn begin_read(&self) -> io::Result<()> {
         let mut disk = lock(&self.0.machine.disk);
-        let left = disk.reads_until_error.take();
-        if left == Some(0) {
+        let remaining = disk.reads_until_error.take();
+        if remaining == Some(0) {
             self.0.log("fault: a read fails");
             return Err(self.0.injected(io::Error::other("simulated read error")));
         }
-        disk.reads_until_error = left.map(|left| left - 1);
+        disk.reads_until_error = remaining.map(|remaining| remaining - 1);
         Ok(())
     }
 
@@ -546,7 +548,7 @@ impl LogFile for SimulatedFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let begun = self.files.modify(Operation::Sync, 0);
+        let admitted = self.files.modify(Operation::Sync, 0);
         let mut journal = lock(&self.inode.journal);
         let Some(Journal {
             durable,
@@ -554,9 +556,9 @@ impl LogFile for SimulatedFile {
             has_lost_changes,
         }) = &mut *journal
         else {
-            return begun.map(drop);
+            return admitted.map(drop);
         };
-        let mut disk = begun.inspect_err(|_| {
+        let mut disk = admitted.inspect_err(|_| {
             // After a failed sync Linux marks the pages clean: reads still return them, but no
             // later sync writes them (Rebello et al., "Can Applications Recover from fsync
             // Failures?", 2020).

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
 
 /// A trap hits one of this many modifying file operations. A start takes about as many.
-const TRAP_WITHIN: u64 = 24;
+const TRAP_WINDOW: u64 = 24;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -205,7 +205,7 @@ impl World {
         drop(faults);
         let targets = fault
             .target()
-            .map_or_else(|| self.machines(), |it| self.resolve(it));
+            .map_or_else(|| self.machines(), |target| self.resolve(target));
         if let Some(rules) = self.network_rules(fault, &targets) {
             let rules = rules.into_iter().map(|rule| (id, rule));
             lock(&self.0.state.network).rules.extend(rules);
@@ -231,7 +231,8 @@ impl World {
             let pairs = pairs.filter(|(a, b)| a != b && (is_cut(*a, *b) || is_cut(*b, *a)));
             pairs.map(|(a, b)| block(Some(a), Some(b))).collect()
         };
-        let each = |rule: &dyn Fn(NodeId) -> Rule| targets.iter().copied().map(rule).collect();
+        let per_target =
+            |rule: &dyn Fn(NodeId) -> Rule| targets.iter().copied().map(rule).collect();
         let is_target = |machine| targets.contains(&machine);
         Some(match *fault {
             Fault::Drop(rate) => vec![Rule::Drop(rate)],
@@ -244,12 +245,10 @@ impl World {
             }
             Fault::Isolate(_) => cut(&|a, b| is_target(a) && !is_target(b)),
             Fault::Star(_) => cut(&|a, b| !is_target(a) && !is_target(b)),
-            Fault::Chain => {
-                cut(&|a, b| machines.iter().any(|between| a < *between && *between < b))
-            }
-            Fault::Deaf(_) => each(&|machine| block(None, Some(machine))),
-            Fault::Mute(_) => each(&|machine| block(Some(machine), None)),
-            Fault::Garbage(_) => each(&Rule::Garbage),
+            Fault::Chain => cut(&|a, b| machines.iter().any(|middle| a < *middle && *middle < b)),
+            Fault::Deaf(_) => per_target(&|machine| block(None, Some(machine))),
+            Fault::Mute(_) => per_target(&|machine| block(Some(machine), None)),
+            Fault::Garbage(_) => per_target(&Rule::Garbage),
             _ => return None,
         })
     }
@@ -303,10 +302,10 @@ impl World {
                     _ => Trap::Error,
                 };
                 // Sometimes much later, to reach the rarer operations of snapshots and segments.
-                let within = TRAP_WITHIN << self.random(0..=3);
-                disk.trap = Some((trap, self.random(0..=within)));
+                let max_operations = TRAP_WINDOW << self.random(0..=3);
+                disk.trap = Some((trap, self.random(0..=max_operations)));
                 if matches!(trap, Trap::Error) {
-                    disk.reads_until_error = Some(self.random(0..=TRAP_WITHIN));
+                    disk.reads_until_error = Some(self.random(0..=TRAP_WINDOW));
                 }
                 Box::new(|slot| {
                     let mut disk = lock(&slot.machine.disk);

@@ -94,19 +94,19 @@ pub(super) struct Network {
 impl Network {
     fn send(&mut self, state: &State, packet: Packet) {
         let (source, target) = (machine_at(packet.from.ip()), machine_at(packet.to.ip()));
-        let happens = |rate: Rate| state.random(0..=999_999) < u64::from(rate.0);
+        let occurs = |rate: Rate| state.random(0..=999_999) < u64::from(rate.0);
         let (mut delay, mut copies, mut is_damaged) = (TICK, 1, false);
         for (_, rule) in &self.rules {
             match *rule {
-                Rule::Drop(rate) if happens(rate) => return,
+                Rule::Drop(rate) if occurs(rate) => return,
                 Rule::Block { from, to }
                     if from.is_none_or(|from| Some(from) == source)
                         && to.is_none_or(|to| Some(to) == target) =>
                 {
                     return;
                 }
-                Rule::Duplicate(rate) if happens(rate) => copies += 1,
-                Rule::Reorder(rate) if happens(rate) => delay += state.delay(REORDER_WINDOW),
+                Rule::Duplicate(rate) if occurs(rate) => copies += 1,
+                Rule::Reorder(rate) if occurs(rate) => delay += state.delay(REORDER_WINDOW),
                 Rule::Delay { mean, jitter } => {
                     delay += (mean + state.delay(2 * jitter)).saturating_sub(jitter);
                 }
@@ -121,9 +121,9 @@ impl Network {
             if queued > LINK_QUEUE {
                 return;
             }
-            let sending =
+            let transmit_time =
                 Duration::from_nanos(packet.payload.len() as u64 * 1_000_000_000 / bandwidth);
-            *busy_until = state.elapsed() + queued + sending;
+            *busy_until = state.elapsed() + queued + transmit_time;
             delay += queued;
         }
         let mut enqueue = |delay, payload| {
@@ -149,7 +149,11 @@ impl Network {
 
     /// Hands every packet that is due to its socket.
     pub(super) fn deliver(&mut self, now: Duration) {
-        while let Some(entry) = self.in_flight.first_entry().filter(|it| it.key().0 <= now) {
+        while let Some(entry) = self
+            .in_flight
+            .first_entry()
+            .filter(|due_entry| due_entry.key().0 <= now)
+        {
             let packet = entry.remove();
             if let Some(socket) = self.sockets.get_mut(&packet.to)
                 && socket.queue.len() < RECEIVE_QUEUE_MAX
@@ -175,9 +179,9 @@ pub(crate) fn bind(address: SocketAddr) -> Option<io::Result<Arc<dyn AsyncUdpSoc
 pub(crate) fn resolve(name: &str, port: u16) -> Option<io::Result<Vec<SocketAddr>>> {
     Context::current()?;
     let machine = name.strip_prefix("node-").and_then(|id| id.parse().ok());
-    let found = machine.map(|id| vec![SocketAddr::new(ip_of(NodeId(id)), port)]);
+    let addresses = machine.map(|id| vec![SocketAddr::new(ip_of(NodeId(id)), port)]);
     let unknown = || io::Error::new(ErrorKind::NotFound, "simulated hosts are named node-N");
-    Some(found.ok_or_else(unknown))
+    Some(addresses.ok_or_else(unknown))
 }
 
 #[derive(Debug)]
@@ -187,18 +191,18 @@ struct Socket {
 }
 
 impl Socket {
-    fn bind(context: Arc<Context>, wanted: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    fn bind(context: Arc<Context>, requested: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         // Only the test's machine has a loopback address, so that these addresses are unique too.
         let ip = match context.machine.id {
-            TEST_MACHINE if wanted.ip().is_loopback() => wanted.ip(),
+            TEST_MACHINE if requested.ip().is_loopback() => requested.ip(),
             machine => ip_of(machine),
         };
-        if wanted.ip() != ip && !wanted.ip().is_unspecified() {
+        if requested.ip() != ip && !requested.ip().is_unspecified() {
             return Err(ErrorKind::AddrNotAvailable.into());
         }
         let mut network = lock(&context.state.network);
-        let mut address = SocketAddr::new(ip, wanted.port());
-        if wanted.port() == 0 {
+        let mut address = SocketAddr::new(ip, requested.port());
+        if requested.port() == 0 {
             network.ports_assigned = network.ports_assigned.wrapping_add(1);
             address.set_port(FIRST_EPHEMERAL_PORT | network.ports_assigned);
         }

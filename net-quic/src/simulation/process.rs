@@ -118,7 +118,7 @@ impl Context {
     }
 
     /// Whether a fault that has hit this process explains `error`.
-    pub(super) fn explains(&self, error: &str) -> bool {
+    pub(super) fn is_explained_by_fault(&self, error: &str) -> bool {
         lock(&self.excuses)
             .iter()
             .any(|excuse| error.contains(excuse))
@@ -155,10 +155,10 @@ impl Context {
         *added = workers;
     }
 
-    /// Usually up to `usual`, and sometimes much longer, which reorders concurrent work.
-    fn latency(&self, usual: Duration, extra: Duration) -> Duration {
+    /// Usually up to `typical`, and sometimes much longer, which reorders concurrent work.
+    fn latency(&self, typical: Duration, extra: Duration) -> Duration {
         let outlier = if self.state.one_in(32) { 10 } else { 1 };
-        self.state.delay(usual * outlier + extra)
+        self.state.delay(typical * outlier + extra)
     }
 }
 
@@ -170,8 +170,8 @@ impl Simulated for Context {
     fn wall_clock(&self) -> SystemTime {
         let correct = SystemTime::UNIX_EPOCH + START_OF_RUN + self.state.elapsed();
         match lock(&self.machine.conditions).skew {
-            (by, true) => correct - by,
-            (by, false) => correct + by,
+            (skew, true) => correct - skew,
+            (skew, false) => correct + skew,
         }
     }
 
@@ -282,9 +282,9 @@ impl Process {
         let last_panic = || sampler.and_then(|_| take_panic());
         // An earlier panic is not that of this process.
         last_panic();
-        let ran = platform::enter(Arc::clone(context) as _, || catch_unwind(run));
+        let outcome = platform::enter(Arc::clone(context) as _, || catch_unwind(run));
         let panic = last_panic();
-        match ran.map(Option::transpose) {
+        match outcome.map(Option::transpose) {
             _ if context.has_started_thread.load(Relaxed) => Err(Failure::Thread(machine)),
             Ok(Ok(result)) if panic.is_none() => Ok(result),
             // The code after a crash point sees errors that no real disk returns.

@@ -96,7 +96,7 @@ fn check_exit(process: &Process, result: &Result<(), String>) -> Result<(), Fail
         return Ok(());
     };
     context.log(format_args!("the process fails: {error}"));
-    if context.is_alive() && !context.explains(error) {
+    if context.is_alive() && !context.is_explained_by_fault(error) {
         return Err(Failure::Exited {
             machine: context.machine.id,
             error: lock(&context.state.trace).without_root(error),

@@ -37,9 +37,9 @@ impl Trace {
         self.digest = (self.digest ^ word).wrapping_mul(0x0100_0000_01b3);
     }
 
-    pub(super) fn event(&mut self, at: Duration, event: [u64; 3]) {
+    pub(super) fn event(&mut self, time: Duration, event: [u64; 3]) {
         self.events += 1;
-        self.hash(at.as_millis() as u64);
+        self.hash(time.as_millis() as u64);
         event.into_iter().for_each(|word| self.hash(word));
     }
 
@@ -47,12 +47,16 @@ impl Trace {
         text.replace(&self.root, "$ROOT")
     }
 
-    pub(super) fn line(&mut self, at: Duration, machine: NodeId, text: &str) {
+    pub(super) fn line(&mut self, time: Duration, machine: NodeId, text: &str) {
         let text = self.without_root(text);
-        self.event(at, [machine.0.into(), 0, 0]);
+        self.event(time, [machine.0.into(), 0, 0]);
         text.bytes().for_each(|byte| self.hash(byte.into()));
         if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:9.3} {:>2}  {text}", at.as_secs_f64(), machine.0));
+            lines.push(format!(
+                "{:9.3} {:>2}  {text}",
+                time.as_secs_f64(),
+                machine.0
+            ));
         }
         // Tokio follows every panic with one of its own, which says nothing about the cause.
         if let Some(error) = text.strip_prefix("ERROR ")

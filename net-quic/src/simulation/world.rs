@@ -59,7 +59,7 @@ pub(super) struct Slot {
 pub(super) struct Running {
     pub(super) context: Arc<Context>,
     pub(super) terminate: watch::Sender<bool>,
-    leads: Option<Box<dyn Fn() -> Option<Epoch>>>,
+    leader_epoch: Option<Box<dyn Fn() -> Option<Epoch>>>,
 }
 
 /// The process in which a program runs.
@@ -88,11 +88,11 @@ impl Node {
         let _ = self.terminated.clone().wait_for(|is_set| *is_set).await;
     }
 
-    /// Lets faults target the leader. `leads` returns the epoch in which this node leads, if any.
-    pub fn report_leadership(&self, leads: impl Fn() -> Option<Epoch> + 'static) {
+    /// Lets faults target the leader. `leader_epoch` returns the epoch in which this node leads, if any.
+    pub fn report_leadership(&self, leader_epoch: impl Fn() -> Option<Epoch> + 'static) {
         self.world.with_slot(self.id, |slot| {
             if let Some(running) = &mut slot.running {
-                running.leads = Some(Box::new(leads));
+                running.leader_epoch = Some(Box::new(leader_epoch));
             }
         });
     }
@@ -223,8 +223,8 @@ impl World {
     pub fn leader(&self) -> Option<NodeId> {
         let slots = self.0.slots.borrow();
         let leaders = slots.iter().filter_map(|(machine, slot)| {
-            let leads = slot.running.as_ref()?.leads.as_ref()?;
-            Some((leads()?, *machine))
+            let leader_epoch = slot.running.as_ref()?.leader_epoch.as_ref()?;
+            Some((leader_epoch()?, *machine))
         });
         leaders.max().map(|(_, machine)| machine)
     }
@@ -292,7 +292,7 @@ impl World {
                 slot.running = Some(Running {
                     context,
                     terminate,
-                    leads: None,
+                    leader_epoch: None,
                 });
             });
             let world = self.clone();

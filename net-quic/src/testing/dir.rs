@@ -143,7 +143,7 @@ impl TestDir {
     pub fn small_settings<A: Runnable>(&self, node: NodeId) -> Settings<A> {
         let settings = self.settings(node);
         let mut settings =
-            settings.unwrap_or_else(|why| panic!("node {node}: {}", crate::explain(&why)));
+            settings.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
         settings.durability = Durability::Fsync {
             dir: self.data(node),
             options: wal::Options {

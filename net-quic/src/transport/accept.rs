@@ -188,7 +188,7 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, slot: (Slot, K
         // `admit_client` has already logged the cases that an operator can fix.
         Err(close_reason) if close_reason.counter == Counter::TurnedAway => {
             shared.stats.add(Counter::TurnedAway, 1);
-            close_reason.tell(&connection);
+            close_reason.close_connection(&connection);
         }
         Err(close_reason) => close_reason.close(&connection, &shared.stats, address.ip()),
     }
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_of_ipv6_is_one_place_and_an_address_of_ipv4_another() {
+    fn an_origin_is_an_ipv6_network_or_an_ipv4_address() {
         let origin_of = |text: &str| origin(text.parse().expect("an address"));
         assert_eq!(
             origin_of("2001:db8:1:2::1"),

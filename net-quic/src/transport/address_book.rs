@@ -86,7 +86,7 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    pub(crate) fn tell(&mut self, configured: BTreeMap<NodeId, Vec<HostAddress>>) {
+    pub(crate) fn set_configured(&mut self, configured: BTreeMap<NodeId, Vec<HostAddress>>) {
         self.configured = configured;
     }
 
@@ -206,7 +206,7 @@ mod tests {
 
     fn book(voters: &[Member], is_settled: bool) -> AddressBook {
         let mut book = AddressBook::default();
-        book.tell(
+        book.set_configured(
             (1..=3)
                 .map(|node| (NodeId(node), vec![host(node)]))
                 .collect(),
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_moved_is_looked_for_where_the_group_says() {
+    fn a_moved_member_is_dialed_at_its_address_in_the_membership() {
         let moved = member(NodeId(2), DiskId::default(), at(20));
         let all = book(&[bare(1), moved], true).all(NodeId(1));
         assert_eq!(all[&NodeId(2)].addresses, [host(20), host(2)]);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_of_nodes_that_belong_to_another_group_alone() {
+    fn clients_learn_of_nodes_that_belong_only_to_another_group() {
         let mut book = book(&[bare(1), bare(2)], true);
         book.other(GroupId(7), [member(NodeId(4), DiskId(7), at(40))]);
         let clients = book.for_clients(NodeId(1));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_of_members_or_of_all_nodes_without_a_membership() {
+    fn clients_learn_of_members_or_of_all_nodes_without_a_membership() {
         let four = member(NodeId(4), DiskId(7), at(40));
         let clients = book(&[bare(1), four], true).for_clients(NodeId(1));
         assert_eq!(
@@ -359,7 +359,7 @@ mod tests {
             [(NodeId(1), vec![host(1)]), (NodeId(4), vec![host(40)])].into()
         );
         let mut empty_book = AddressBook::default();
-        empty_book.tell([(NodeId(2), vec![host(2)])].into());
+        empty_book.set_configured([(NodeId(2), vec![host(2)])].into());
         assert_eq!(
             empty_book.for_clients(NodeId(1)),
             [(NodeId(2), vec![host(2)])].into()

@@ -196,7 +196,7 @@ pub(crate) struct DiskQuery(pub(super) Weak<Shared>);
 
 impl DiskQuery {
     /// Returns None if the peer is not connected, does not reply, or has recorded no disk yet.
-    pub(crate) async fn ask(&self, node: NodeId, group: GroupId) -> Option<Confirmation> {
+    pub(crate) async fn query(&self, node: NodeId, group: GroupId) -> Option<Confirmation> {
         let shared = self.0.upgrade()?;
         let (peer, own_disk) = (shared.peer_table.find(node)?, shared.hello.disk);
         let deadline = shared.limits.frame_deadline;
@@ -207,11 +207,11 @@ impl DiskQuery {
             // disk that it rejects before it reads any stream, so a reply to any question shows
             // that it has accepted this disk.
             let reply =
-                bulk::ask(&connection, &TransferMessage::AskLimit { group }, deadline).await;
+                bulk::query(&connection, &TransferMessage::AskLimit { group }, deadline).await;
             let has_replied = matches!(reply, Ok(_) | Err(BulkError::Refused(_)));
             return has_replied.then_some(Confirmation::FirstDisk);
         }
-        let reply = bulk::ask(&connection, &TransferMessage::AskDisk { group }, deadline).await;
+        let reply = bulk::query(&connection, &TransferMessage::AskDisk { group }, deadline).await;
         let Ok(TransferMessage::Disk {
             first,
             of_group,

@@ -189,7 +189,7 @@ async fn read_message(
     frames: &mut Frames,
     deadline: Duration,
 ) -> Result<Option<TransferMessage>, BulkError> {
-    let frame = timeout(deadline, frames.one()).await;
+    let frame = timeout(deadline, frames.read_one()).await;
     let frame = frame.map_err(|_| BulkError::Stalled(deadline))?;
     let Some(frame) = frame.map_err(lost)? else {
         return Ok(None);
@@ -198,7 +198,7 @@ async fn read_message(
 }
 
 /// Sends one query on a new stream, and returns the reply.
-pub(crate) async fn ask(
+pub(crate) async fn query(
     connection: &Connection,
     question: &TransferMessage,
     deadline: Duration,

@@ -115,11 +115,11 @@ impl Remote {
 
 /// Describes the settings in which the two sides conflict.
 fn describe(local: &Values, remote: &Values, node: NodeId) -> Option<String> {
-    let differing = local.iter().filter_map(|(name, here)| {
-        let (name, there) = conflicting_setting(name, here, remote)?;
-        let there = there.escape_debug();
+    let differing = local.iter().filter_map(|(name, local_value)| {
+        let (name, remote_value) = conflicting_setting(name, local_value, remote)?;
+        let remote_value = remote_value.escape_debug();
         Some(format!(
-            "the setting `{name}` is {here} on this node and {there} on node {node}"
+            "the setting `{name}` is {local_value} on this node and {remote_value} on node {node}"
         ))
     });
     let differing: Vec<_> = differing.collect();
@@ -187,12 +187,17 @@ impl ClusterSettings {
         values.flat_map(|values| Values::clone(values)).collect()
     }
 
-    /// Registers a connection. `announces`: the peer's release exchanges settings.
-    fn connect(&self, node: NodeId, announces: bool, wake_sender: Arc<Notify>) -> ConnectionId {
+    /// Registers a connection. `announces_settings`: the peer's release exchanges settings.
+    fn connect(
+        &self,
+        node: NodeId,
+        announces_settings: bool,
+        wake_sender: Arc<Notify>,
+    ) -> ConnectionId {
         self.update(|state| {
             state.next_connection += 1;
             let id = ConnectionId(state.next_connection);
-            let (progress, unsent) = match announces {
+            let (progress, unsent) = match announces_settings {
                 true => (Progress::Incomplete, state.local.keys().copied().collect()),
                 false => (Progress::Unsupported, BTreeSet::new()),
             };

@@ -8,7 +8,7 @@ use crate::transport::group::Delivered;
 use crate::transport::handshake::{CloseReason, Established};
 use crate::transport::hello::Admission;
 use crate::transport::lineage::{exchange as lineage, witness::PeerPosition};
-use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, place};
+use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, index_of_class};
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use bytes::Bytes;
@@ -159,10 +159,10 @@ async fn attach(
     shared.end_outdated(connection, established);
     // Before any stream of the connection is read.
     shared.update_gate(peer);
-    for last in adopted.last {
+    for last in adopted.unfinished_frames {
         shared.spawn(last.write());
     }
-    if let Some((before, is_same_incarnation)) = adopted.before {
+    if let Some((before, is_same_incarnation)) = adopted.previous {
         shared
             .stats
             .add(Counter::Duplicate, u64::from(is_same_incarnation));
@@ -195,7 +195,7 @@ async fn attach(
 }
 
 const fn class_byte(class: Class) -> u8 {
-    place(class) as u8 + 1
+    index_of_class(class) as u8 + 1
 }
 
 /// Serves the connection's streams, and returns the reason why it ended.
@@ -318,7 +318,7 @@ async fn read(
     })?;
     let twice = {
         let mut opened = opened.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut opened[place(class)], true)
+        std::mem::replace(&mut opened[index_of_class(class)], true)
     };
     if twice {
         return Err(CloseReason::new(

@@ -18,6 +18,6 @@ pub(crate) fn after(start: Instant, span: Duration) -> Instant {
 }
 
 /// `span` from now.
-pub(crate) fn within(span: Duration) -> Instant {
+pub(crate) fn from_now(span: Duration) -> Instant {
     after(Instant::now(), span)
 }

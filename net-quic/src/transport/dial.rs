@@ -98,7 +98,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>, peer: Arc<Peer>) {
                 if !is_unreachable(&close_reason) {
                     shared
                         .stats
-                        .refuse(close_reason.counter, peer.node, &close_reason.why);
+                        .refuse(close_reason.counter, peer.node, &close_reason.reason);
                 }
             }
         }
@@ -169,7 +169,7 @@ async fn hold(
         .duration_since(platform::wall_clock())
         .unwrap_or_default();
     let age = age_max(shared.limits.connection_age, remaining);
-    let replace = deadline::within(age - (age / 4).mul_f64(shared.jitter()));
+    let replace = deadline::from_now(age - (age / 4).mul_f64(shared.jitter()));
     let (lost, lost_rx) = oneshot::channel::<()>();
     let task_shared = Arc::clone(shared);
     shared.spawn(async move {
@@ -224,7 +224,7 @@ async fn dial(
     match established {
         Ok(established) => Ok((connection, established)),
         Err(close_reason) => {
-            close_reason.tell(&connection);
+            close_reason.close_connection(&connection);
             Err(close_reason)
         }
     }

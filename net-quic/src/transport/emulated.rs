@@ -113,7 +113,7 @@ impl AsyncUdpSocket for Emulated {
         let count = ready!(self.socket.poll_recv(context, buffers, meta))?;
         if self.control.is_active() {
             for datagram in &mut meta[..count] {
-                if !self.control.hears(datagram.addr) {
+                if !self.control.receives_from(datagram.addr) {
                     // Quinn ignores empty datagrams.
                     datagram.len = 0;
                 }

@@ -180,17 +180,18 @@ impl Endpoint {
     /// listed. An address that cannot be dialed, such as one with port 0, lists a node whose
     /// address is not known yet.
     pub fn set_members(&self, members: BTreeMap<NodeId, SocketAddr>) {
-        self.tell(members.into_iter().map(|(node, address)| (node, [address])));
+        self.set_peer_addresses(members.into_iter().map(|(node, address)| (node, [address])));
     }
 
     /// Like [`set_members`](Self::set_members), but also accepts host names.
     pub fn set_hosts(&self, hosts: BTreeMap<NodeId, HostAddress>) {
         let hosts = hosts.into_iter().map(|(node, host)| (node, vec![host]));
-        self.shared.learn(|book| book.tell(hosts.collect()));
+        self.shared
+            .learn(|book| book.set_configured(hosts.collect()));
     }
 
     /// Replaces the addresses of the nodes, with several for each.
-    pub(crate) fn tell<A: IntoIterator<Item = SocketAddr>>(
+    pub(crate) fn set_peer_addresses<A: IntoIterator<Item = SocketAddr>>(
         &self,
         members: impl IntoIterator<Item = (NodeId, A)>,
     ) {
@@ -202,7 +203,7 @@ impl Endpoint {
                 .or_default()
                 .extend(reachable.flatten());
         }
-        self.shared.learn(|book| book.tell(configured));
+        self.shared.learn(|book| book.set_configured(configured));
     }
 
     /// Replaces the resolver for host names.
@@ -216,7 +217,7 @@ impl Endpoint {
         self.shared.spawn(async move {
             loop {
                 let (epoch, leader) = *leadership.borrow_and_update();
-                shared.led(epoch, leader);
+                shared.on_leader_change(epoch, leader);
                 if leadership.changed().await.is_err() {
                     return;
                 }
@@ -491,7 +492,7 @@ impl Endpoint {
         self.shared.revoked.borrow().1.clone()
     }
 
-    pub(crate) fn ends(&self) -> watch::Receiver<std::time::SystemTime> {
+    pub(crate) fn watch_expiry(&self) -> watch::Receiver<std::time::SystemTime> {
         self.shared.not_after.subscribe()
     }
 

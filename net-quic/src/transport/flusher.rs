@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::{sync::Notify, task::yield_now};
 
 /// A peer, and which of its send queues (one per message class) have unflushed writes.
-pub(crate) type Touched = (Arc<Peer>, [bool; 3]);
+pub(crate) type UnflushedPeer = (Arc<Peer>, [bool; 3]);
 
 /// Flushes the marked queues and clears their marks.
-pub(crate) fn flush(unflushed: &mut Touched) {
+pub(crate) fn flush(unflushed: &mut UnflushedPeer) {
     let (peer, queues) = unflushed;
     for (queue, is_touched) in peer.queues.iter().zip(queues) {
         if std::mem::take(is_touched) {
@@ -23,13 +23,13 @@ pub(crate) fn flush(unflushed: &mut Touched) {
 
 #[derive(Debug, Default)]
 pub(crate) struct Flusher {
-    touched: Mutex<Vec<Touched>>,
+    touched: Mutex<Vec<UnflushedPeer>>,
     wake: Notify,
 }
 
 impl Flusher {
     /// Schedules the marked queues for flushing and clears their marks.
-    pub(crate) fn add(&self, batch: &mut [Touched]) {
+    pub(crate) fn add(&self, batch: &mut [UnflushedPeer]) {
         let mut all = self.touched.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = all.is_empty();
         for (peer, queues) in batch {

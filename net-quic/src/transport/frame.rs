@@ -221,7 +221,7 @@ impl Frames {
     }
 
     /// Waits for one frame; `None` at the stream's end.
-    pub(crate) async fn one(&mut self) -> Result<Option<Bytes>, FrameError> {
+    pub(crate) async fn read_one(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(frame) = self.next()? {
                 return Ok(Some(frame));

@@ -1,9 +1,9 @@
 //! The sending side of one group's transport.
 
-use crate::transport::flusher::{self, Touched};
+use crate::transport::flusher::{self, UnflushedPeer};
 use crate::transport::lineage::exchange::announce_position;
-use crate::transport::peer::{CLASSES, Peer, place};
-use crate::transport::send_queue::Pushed;
+use crate::transport::peer::{CLASSES, Peer, index_of_class};
+use crate::transport::send_queue::PushResult;
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
 use consensus_core::{Field, GroupId, NodeId, Wire, runtime::Transport};
@@ -23,7 +23,7 @@ pub struct Peers<M> {
     shared: Arc<Shared>,
     group: GroupId,
     /// The peers and queues that were written to since the last flush.
-    touched: Vec<Touched>,
+    touched: Vec<UnflushedPeer>,
     message: PhantomData<fn(M)>,
 }
 
@@ -60,7 +60,11 @@ impl<M> Peers<M> {
     }
 }
 
-fn touch<'a>(all: &'a mut Vec<Touched>, shared: &Shared, to: NodeId) -> Option<&'a mut Touched> {
+fn touch<'a>(
+    all: &'a mut Vec<UnflushedPeer>,
+    shared: &Shared,
+    to: NodeId,
+) -> Option<&'a mut UnflushedPeer> {
     // A linear search is fastest for a handful of peers.
     if let Some(index) = all.iter().position(|(peer, _)| peer.node == to) {
         return all.get_mut(index);
@@ -84,9 +88,9 @@ impl<M: Wire> Peers<M> {
             return true;
         }
         let class = message.class();
-        announce_position(&self.shared, peer, place(class));
+        announce_position(&self.shared, peer, index_of_class(class));
         let max_bytes = peer.frame_bytes_max.load(Relaxed) as usize;
-        let pushed = peer.queues[place(class)].push(
+        let pushed = peer.queues[index_of_class(class)].push(
             size_limit.unwrap_or(max_bytes).min(max_bytes),
             |out, splices| {
                 group.put(out);
@@ -94,14 +98,14 @@ impl<M: Wire> Peers<M> {
             },
         );
         match pushed {
-            Pushed::Queued { bytes, dropped } => {
-                queues[place(class)] = true;
+            PushResult::Queued { bytes, dropped } => {
+                queues[index_of_class(class)] = true;
                 stats.sent(class, bytes);
                 stats.add(Counter::DroppedFull, dropped as u64);
             }
-            Pushed::Closed => stats.add(Counter::DroppedUnreachable, 1),
-            Pushed::Oversize(length) if length <= max_bytes => return false,
-            Pushed::Oversize(length) => {
+            PushResult::Closed => stats.add(Counter::DroppedUnreachable, 1),
+            PushResult::Oversize(length) if length <= max_bytes => return false,
+            PushResult::Oversize(length) => {
                 let reason = format!(
                     "a message of {length} bytes exceeds the {max_bytes} that the node accepts: \
                      send less at a time, or raise its `frame_bytes_max`"

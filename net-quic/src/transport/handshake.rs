@@ -15,25 +15,25 @@ use tokio::time::timeout;
 #[derive(Debug)]
 pub(crate) struct CloseReason {
     pub(crate) counter: Counter,
-    pub(crate) why: String,
+    pub(crate) reason: String,
 }
 
 impl CloseReason {
-    pub(crate) fn new(counter: Counter, why: impl Into<String>) -> Self {
-        let why = why.into();
-        Self { counter, why }
+    pub(crate) fn new(counter: Counter, reason: impl Into<String>) -> Self {
+        let reason = reason.into();
+        Self { counter, reason }
     }
 
     /// Closes the connection, counts the reason, and logs it at most once per minute and peer.
-    pub(crate) fn close(&self, connection: &Connection, stats: &Stats, who: impl fmt::Display) {
-        self.tell(connection);
-        stats.refuse(self.counter, who, &self.why);
+    pub(crate) fn close(&self, connection: &Connection, stats: &Stats, peer: impl fmt::Display) {
+        self.close_connection(connection);
+        stats.refuse(self.counter, peer, &self.reason);
     }
 
     /// Closes the connection with this reason.
-    pub(crate) fn tell(&self, connection: &Connection) {
+    pub(crate) fn close_connection(&self, connection: &Connection) {
         let code = VarInt::from_u32(self.counter as u32 + 1);
-        connection.close(code, self.why.as_bytes());
+        connection.close(code, self.reason.as_bytes());
     }
 }
 
@@ -45,12 +45,12 @@ impl From<FrameError> for CloseReason {
             FrameError::Slow => Counter::FrameTimeout,
             FrameError::Lost(_) => Counter::PeersLost,
         };
-        let why = match error {
+        let reason = match error {
             // The error's own message is "connection lost", without the cause.
             FrameError::Lost(ReadError::ConnectionLost(cause)) => cause.to_string(),
             error => error.to_string(),
         };
-        Self::new(counter, why)
+        Self::new(counter, reason)
     }
 }
 
@@ -70,22 +70,22 @@ pub(crate) struct Established {
 /// The certificate chain that the remote end presented, if any.
 pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
     let identity = connection.peer_identity();
-    let chain = identity.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
+    let chain = identity.and_then(|erased| erased.downcast::<Vec<CertificateDer<'static>>>().ok());
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
 /// Reads the remote end's name from its certificate, and checks the cluster ID. TLS has already
 /// verified the chain.
 pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, CloseReason> {
-    let unnamed = |why: String| CloseReason::new(Counter::UnnamedCertificate, why);
+    let unnamed = |reason: String| CloseReason::new(Counter::UnnamedCertificate, reason);
     let chain = chain(connection);
     let first = chain
         .first()
         .ok_or_else(|| unnamed("no certificate was presented".into()))?;
     let name = Name::of(first).map_err(|error| unnamed(error.to_string()))?;
     if name.cluster != ours.cluster {
-        let why = format!("the certificate belongs to cluster {}", name.cluster);
-        return Err(CloseReason::new(Counter::WrongCluster, why));
+        let reason = format!("the certificate belongs to cluster {}", name.cluster);
+        return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
     Ok(name)
 }
@@ -93,30 +93,30 @@ pub(crate) fn name(connection: &Connection, ours: &Hello) -> Result<Name, CloseR
 /// Checks a hello against the certificate, and returns the negotiated wire version.
 fn check_hello(name: Name, hello: &Hello, ours: &Hello) -> Result<u8, CloseReason> {
     if hello.cluster != ours.cluster {
-        let why = format!("the hello names cluster {}", hello.cluster);
-        return Err(CloseReason::new(Counter::WrongCluster, why));
+        let reason = format!("the hello names cluster {}", hello.cluster);
+        return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
     let claimed = match name.role {
         Role::Node(node) => node,
         _ => NodeId(0),
     };
     if hello.node != claimed {
-        let why = format!(
+        let reason = format!(
             "a certificate of {} claims to be node {}",
             name.role, hello.node
         );
-        return Err(CloseReason::new(Counter::IdentityMismatch, why));
+        return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
     common(&ours.versions, &hello.versions).ok_or_else(|| {
         let (theirs, ours) = (&hello.versions, &ours.versions);
-        let why = format!(
+        let reason = format!(
             "it speaks wire versions {} to {}, this node {} to {}: upgrade the older one",
             theirs.start(),
             theirs.end(),
             ours.start(),
             ours.end()
         );
-        CloseReason::new(Counter::UnknownVersion, why)
+        CloseReason::new(Counter::UnknownVersion, reason)
     })
 }
 
@@ -138,43 +138,43 @@ async fn write_hello(send: &mut SendStream, ours: &Hello) -> Result<(), CloseRea
 }
 
 async fn read_hello(frames: &mut Frames, deadline: Duration) -> Result<Hello, CloseReason> {
-    let bad = |why: String| CloseReason::new(Counter::BadHello, why);
-    let frame = match frames.one().await {
+    let bad = |reason: String| CloseReason::new(Counter::BadHello, reason);
+    let frame = match frames.read_one().await {
         Ok(Some(frame)) => frame,
         Ok(None) => return Err(bad("the stream ended before a hello".into())),
         Err(FrameError::Lost(error)) => {
             return Err(CloseReason::new(Counter::PeersLost, error.to_string()));
         }
         Err(FrameError::Oversize(length)) => {
-            let why = format!("a first frame of {length} bytes is too large for a hello");
-            return Err(CloseReason::new(Counter::OversizeFrame, why));
+            let reason = format!("a first frame of {length} bytes is too large for a hello");
+            return Err(CloseReason::new(Counter::OversizeFrame, reason));
         }
         Err(error) => return Err(bad(format!("instead of a hello: {error}"))),
     };
     let mut hello =
         Hello::decode(&frame).ok_or_else(|| bad("the first frame is not a hello".into()))?;
     if let Some(entry) = &mut hello.readmitted {
-        let frame = frames.one().await?.unwrap_or_default();
+        let frame = frames.read_one().await?.unwrap_or_default();
         let bytes = frame[..].try_into();
         entry.0 = u64::from_le_bytes(bytes.map_err(|_| bad("no entry follows the hello".into()))?);
     }
     if let Some(details) = &mut hello.details {
         frames.expect(ClaimDetails::BYTES_MAX, deadline);
-        let frame = frames.one().await?.unwrap_or_default();
+        let frame = frames.read_one().await?.unwrap_or_default();
         let decoded = ClaimDetails::decode(&frame);
         *details = decoded.ok_or_else(|| bad("no claim follows the hello".into()))?;
     }
     Ok(hello)
 }
 
-async fn within<T>(
+async fn with_deadline<T>(
     deadline: Duration,
     work: impl Future<Output = Result<T, CloseReason>>,
 ) -> Result<T, CloseReason> {
-    let late = || CloseReason::new(Counter::HandshakeTimeout, "no hello in time");
+    let timeout_error = || CloseReason::new(Counter::HandshakeTimeout, "no hello in time");
     timeout(deadline, work)
         .await
-        .unwrap_or_else(|_| Err(late()))
+        .unwrap_or_else(|_| Err(timeout_error()))
 }
 
 fn lost(error: quinn::ConnectionError) -> CloseReason {
@@ -191,13 +191,13 @@ pub(crate) async fn dialled(
 ) -> Result<Established, CloseReason> {
     let name = name(connection, ours)?;
     if name.role != Role::Node(dialled) {
-        let why = format!(
+        let reason = format!(
             "dialed node {dialled}, but got a certificate of {}",
             name.role
         );
-        return Err(CloseReason::new(Counter::IdentityMismatch, why));
+        return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
-    within(limits.handshake_deadline, async {
+    with_deadline(limits.handshake_deadline, async {
         let (mut send, recv) = connection.open_bi().await.map_err(lost)?;
         write_hello(&mut send, ours).await?;
         let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
@@ -216,14 +216,15 @@ pub(crate) async fn accepted<T>(
     limits: &Limits,
     admit: impl FnOnce() -> Result<T, CloseReason>,
 ) -> Result<(Established, T), CloseReason> {
-    within(limits.handshake_deadline, async {
+    with_deadline(limits.handshake_deadline, async {
         let (send, recv) = connection.accept_bi().await.map_err(lost)?;
         let mut frames = Frames::new(recv, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
         let mut established = establish(name, hello, ours, send, frames, limits)?;
         // Close with the reason before the stream is dropped. Otherwise the dialer would see the
         // end of the stream first, and report that.
-        let admitted = admit().inspect_err(|close_reason| close_reason.tell(connection))?;
+        let admitted =
+            admit().inspect_err(|close_reason| close_reason.close_connection(connection))?;
         write_hello(&mut established.send, ours).await?;
         Ok((established, admitted))
     })
@@ -262,9 +263,12 @@ mod tests {
 
     /// Several tasks notice a lost connection, and any of them may report it first.
     #[test]
-    fn a_stream_whose_connection_is_lost_tells_the_cause() {
+    fn a_stream_whose_connection_is_lost_reports_the_cause() {
         let lost = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
-        assert_eq!(CloseReason::from(FrameError::Lost(lost)).why, "timed out");
+        assert_eq!(
+            CloseReason::from(FrameError::Lost(lost)).reason,
+            "timed out"
+        );
     }
 
     /// A client sends requests as soon as it has the node's hello, and would lose them if it were
@@ -284,13 +288,13 @@ mod tests {
             readmitted: None,
             details: None,
         };
-        let any = ([127, 0, 0, 1], 0).into();
+        let any_port = ([127, 0, 0, 1], 0).into();
         let identity = authority.issue(Role::Node(node)).unwrap();
         let server = quic::server(&identity, &limits).unwrap();
-        let server = quinn::Endpoint::server(server, any).unwrap();
+        let server = quinn::Endpoint::server(server, any_port).unwrap();
         let identity = authority.issue(Role::Client).unwrap();
         let config = quic::client(&identity, tls::CLIENT, &limits).unwrap();
-        let client = quinn::Endpoint::client(any).unwrap();
+        let client = quinn::Endpoint::client(any_port).unwrap();
         let address = server.local_addr().unwrap();
         let connecting = client.connect_with(config, address, &dns(cluster, node));
         let connecting = connecting.unwrap();

@@ -119,7 +119,10 @@ impl Hello {
     }
 
     pub(crate) fn admission(&self) -> Admission {
-        let is_joining = self.details.as_ref().is_some_and(|it| it.is_joining);
+        let is_joining = self
+            .details
+            .as_ref()
+            .is_some_and(|details| details.is_joining);
         match (self.joined, self.readmitted) {
             (false, _) if is_joining => Admission::Joining,
             (false, _) => Admission::None,
@@ -236,7 +239,10 @@ mod tests {
                 .with_claim(&claim);
                 let mut read = Hello::decode(&Bytes::copy_from_slice(&sent.encode())).unwrap();
                 read.readmitted = read.readmitted.and(sent.readmitted);
-                let frame = read.details.and(sent.details).map(|it| it.encode());
+                let frame = read
+                    .details
+                    .and(sent.details)
+                    .map(|details| details.encode());
                 read.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
                 assert_eq!((read.claim(), read.versions), (claim, 1..=DETAILS_SINCE));
             }
@@ -277,8 +283,8 @@ mod tests {
                 assert_eq!(hello.encode()[..], bytes);
             }
         };
-        let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/hello");
-        consensus_core::fuzz::replay(kept, check);
+        let corpus_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/hello");
+        consensus_core::fuzz::replay(corpus_dir, check);
         bolero::check!(name = "hello").for_each(check);
     }
 

@@ -8,7 +8,7 @@
 
 use crate::transport::{
     group_peers::Peers,
-    peer::{Peer, place},
+    peer::{Peer, index_of_class},
     stats::Counter,
 };
 use consensus_core::{NodeId, Wire, runtime::Transport};
@@ -94,7 +94,7 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
             // them.
             self.release();
         }
-        let class_index = place(message.class());
+        let class_index = index_of_class(message.class());
         let is_before =
             |held: &&mut Backlog<M>| held.peer.node == to && held.class_index == class_index;
         if let Some(held) = self.backlogs.iter_mut().find(is_before) {

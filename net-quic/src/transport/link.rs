@@ -227,7 +227,7 @@ impl LinkControl {
     }
 
     /// Whether packets from `address` are received.
-    pub(crate) fn hears(&self, address: SocketAddr) -> bool {
+    pub(crate) fn receives_from(&self, address: SocketAddr) -> bool {
         let rules = self.rules();
         let Some(node) = rules.nodes.get(&canonical(address)) else {
             return true;
@@ -472,20 +472,20 @@ mod tests {
         let (link, node, client) = links();
         assert!(!link.is_active());
         link.command("isolate").unwrap();
-        assert!(is_lost(&link, node) && !link.hears(node));
-        assert!(!is_lost(&link, client) && link.hears(client));
+        assert!(is_lost(&link, node) && !link.receives_from(node));
+        assert!(!is_lost(&link, client) && link.receives_from(client));
         link.command("heal").unwrap();
-        assert!(!is_lost(&link, node) && link.hears(node) && !link.is_active());
+        assert!(!is_lost(&link, node) && link.receives_from(node) && !link.is_active());
     }
 
     #[test]
     fn a_cut_may_be_one_way() {
         let (link, node, _) = links();
         link.command("cut 2 out").unwrap();
-        assert!(is_lost(&link, node) && link.hears(node));
+        assert!(is_lost(&link, node) && link.receives_from(node));
         link.command("heal 2").unwrap();
         link.command("cut 2 in").unwrap();
-        assert!(!is_lost(&link, node) && !link.hears(node));
+        assert!(!is_lost(&link, node) && !link.receives_from(node));
     }
 
     #[test]

@@ -37,7 +37,7 @@ use tokio::sync::Notify;
 pub(crate) const CLASSES: [Class; 3] = [Class::Control, Class::Log, Class::Bulk];
 
 /// The index of a class in [`CLASSES`].
-pub(crate) const fn place(class: Class) -> usize {
+pub(crate) const fn index_of_class(class: Class) -> usize {
     match class {
         Class::Control => 0,
         Class::Log => 1,
@@ -65,7 +65,7 @@ pub(crate) struct Peer {
     /// Wakes the dialer when the address or the connection changes.
     pub(crate) changed: Notify,
     /// The peer's last report of free disk space. Locked while a query is in flight.
-    pub(crate) room: tokio::sync::Mutex<Option<LastRoom>>,
+    pub(crate) last_space_report: tokio::sync::Mutex<Option<LastRoom>>,
 }
 
 /// The disks with which a peer may connect.
@@ -208,9 +208,9 @@ pub(crate) struct Replaced {
     /// The new epoch of each send queue.
     pub(crate) epochs: [u64; 3],
     /// Partly written frames, which have to be completed on the previous connection.
-    pub(crate) last: Vec<LastFrames>,
+    pub(crate) unfinished_frames: Vec<LastFrames>,
     /// The previous connection, and whether it belongs to the same incarnation of the peer.
-    pub(crate) before: Option<(Connection, bool)>,
+    pub(crate) previous: Option<(Connection, bool)>,
     /// Whether the peer was last connected in another incarnation, even if that connection is gone.
     pub(crate) has_restarted: bool,
 }
@@ -227,7 +227,7 @@ impl Peer {
             state: Mutex::default(),
             gate: Gate::default(),
             changed: Notify::new(),
-            room: tokio::sync::Mutex::default(),
+            last_space_report: tokio::sync::Mutex::default(),
         }
     }
 
@@ -247,7 +247,7 @@ impl Peer {
     }
 
     /// Sets the peer's addresses.
-    pub(crate) fn place(&self, location: PeerLocation) {
+    pub(crate) fn set_location(&self, location: PeerLocation) {
         let mut state = self.state();
         if state.location.as_ref() != Some(&location) {
             state.location = Some(location);
@@ -406,8 +406,8 @@ impl Peer {
         self.changed.notify_waiters();
         Ok(Replaced {
             epochs,
-            last: unfinished_frames,
-            before: previous,
+            unfinished_frames,
+            previous,
             has_restarted,
         })
     }

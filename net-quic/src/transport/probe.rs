@@ -27,7 +27,7 @@ pub(crate) enum Verdict {
 }
 
 /// Presents the certificate of `config` to `node`.
-pub(crate) async fn ask(
+pub(crate) async fn present_certificate(
     shared: &Shared,
     config: quinn::ClientConfig,
     node: NodeId,
@@ -83,6 +83,6 @@ fn explain(alert: AlertDescription) -> String {
 pub(crate) fn respond(shared: &Shared, connection: &Connection) {
     match shared.check_revoked(connection) {
         Ok(()) => connection.close(close::CLOSED, b"the certificate is accepted"),
-        Err(revoked) => revoked.tell(connection),
+        Err(revoked) => revoked.close_connection(connection),
     }
 }

@@ -28,7 +28,7 @@ const _: () = assert!(10 * DATAGRAM_MAX as usize <= 65_507);
 const PACKETS_UNACKNOWLEDGED: u32 = 10;
 /// The longest that an ACK waits for a reply to travel with. Loss detection waits at least this
 /// long, so QUIC's default of 25 ms would make one loss cost a hundred LAN round trips.
-const ACK_WITHIN: Duration = Duration::from_millis(5);
+const MAX_ACK_DELAY: Duration = Duration::from_millis(5);
 
 /// Derives a secret from the node's private key, so it is the same after a restart.
 fn secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
@@ -63,11 +63,11 @@ pub(crate) fn endpoint(identity: &Identity) -> quinn::EndpointConfig {
 
 /// At least three keep-alives per idle timeout, or packet loss would close idle connections.
 fn keep_alive(limits: &Limits) -> Duration {
-    let wanted = deadline::bounded(limits.keep_alive);
+    let configured = deadline::bounded(limits.keep_alive);
     // QUIC counts in milliseconds, and zero disables the timeout.
     match limits.idle_timeout.as_millis() {
-        0 => wanted,
-        _ => wanted.min(limits.idle_timeout / 3),
+        0 => configured,
+        _ => configured.min(limits.idle_timeout / 3),
     }
 }
 
@@ -80,7 +80,7 @@ fn transport(limits: &Limits) -> Arc<TransportConfig> {
     let mut acknowledgements = AckFrequencyConfig::default();
     acknowledgements
         .ack_eliciting_threshold(VarInt::from_u32(PACKETS_UNACKNOWLEDGED))
-        .max_ack_delay(Some(ACK_WITHIN));
+        .max_ack_delay(Some(MAX_ACK_DELAY));
     config
         .mtu_discovery_config(Some(discovery))
         .ack_frequency_config(Some(acknowledgements))
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_silent_connection_is_kept_alive_before_it_is_lost() {
-        let kept = |idle_timeout, keep_alive_every| {
+        let effective_interval = |idle_timeout, keep_alive_every| {
             keep_alive(&Limits {
                 idle_timeout,
                 keep_alive: keep_alive_every,
@@ -148,14 +148,18 @@ mod tests {
         };
         let [second, long] = [1, 10].map(Duration::from_secs);
         assert_eq!(keep_alive(&Limits::default()), Limits::default().keep_alive);
-        assert_eq!(kept(second, long), second / 3);
-        assert_eq!(kept(long, second), second);
-        assert_eq!(kept(Duration::ZERO, second), second, "it is never lost");
+        assert_eq!(effective_interval(second, long), second / 3);
+        assert_eq!(effective_interval(long, second), second);
+        assert_eq!(
+            effective_interval(Duration::ZERO, second),
+            second,
+            "it is never lost"
+        );
     }
 
     /// A client that is not notified waits for the idle timeout.
     #[test]
-    fn every_client_of_an_earlier_run_is_told_that_its_connection_is_gone() {
+    fn every_client_of_an_earlier_incarnation_receives_a_reset() {
         let authority = ClusterCa::generate(ClusterId(7)).unwrap();
         let identity = authority.issue(Role::Node(NodeId(1))).unwrap();
         let config = Arc::new(endpoint(&identity));

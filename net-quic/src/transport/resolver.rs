@@ -98,7 +98,7 @@ impl HostNames {
     }
 
     /// The cached socket addresses of `hosts`, in order and without duplicates.
-    pub(crate) fn known(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
+    pub(crate) fn cached_addresses(&self, hosts: &[HostAddress]) -> Vec<SocketAddr> {
         let names = self.names();
         let mut all = Vec::new();
         for host in hosts {
@@ -121,7 +121,7 @@ impl HostNames {
             .map(|host| self.start_lookup(host))
             .collect();
         if !look_ups.is_empty() {
-            let wait = match self.known(hosts).is_empty() {
+            let wait = match self.cached_addresses(hosts).is_empty() {
                 true => LOOKUP_TIMEOUT,
                 false => REFRESH_TIMEOUT,
             };
@@ -133,7 +133,7 @@ impl HostNames {
             };
             let _ = timeout(wait, all).await;
         }
-        self.known(hosts)
+        self.cached_addresses(hosts)
     }
 
     /// Like `resolve`, for a client, which waits longer for a first address.

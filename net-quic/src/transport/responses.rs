@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_response_arrives_whole_and_short_ones_pass_it() {
+    fn a_long_response_arrives_intact_and_short_responses_overtake_it() {
         let mut queue = ResponseQueue::new(FRAME, true);
         for response in [done(1, 3 * FRAME), done(2, 10), done(3, FRAME), done(4, 20)] {
             queue.add(&response);

@@ -140,7 +140,7 @@ impl PendingFrames {
 
 /// The result of adding a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Pushed {
+pub(crate) enum PushResult {
     /// The frame was queued. `bytes` includes its prefix, and `dropped` older frames were evicted
     /// to make room.
     Queued { bytes: usize, dropped: usize },
@@ -236,18 +236,18 @@ impl SendQueue {
         &self,
         max_bytes: usize,
         encode: impl FnOnce(&mut Vec<u8>, &mut Splices),
-    ) -> Pushed {
+    ) -> PushResult {
         let mut state = self.lock();
         if state.stream.is_none() {
-            return Pushed::Closed;
+            return PushResult::Closed;
         }
         let limit = state.limit;
         match state.waiting.push(max_bytes, encode) {
             Ok(bytes) => {
                 let dropped = state.waiting.trim(limit);
-                Pushed::Queued { bytes, dropped }
+                PushResult::Queued { bytes, dropped }
             }
-            Err(length) => Pushed::Oversize(length),
+            Err(length) => PushResult::Oversize(length),
         }
     }
 

@@ -173,7 +173,7 @@ impl Shared {
         // Still under the lock, so that the newest addresses take effect last.
         for (node, location) in &locations {
             if *node != self.hello.node {
-                self.enter(*node).place(location.clone());
+                self.enter(*node).set_location(location.clone());
             }
         }
         for peer in self.peer_table.all() {
@@ -187,7 +187,7 @@ impl Shared {
     }
 
     /// Publishes the current leader, or its absence, to clients.
-    pub(crate) fn led(&self, epoch: Epoch, leader: Option<NodeId>) {
+    pub(crate) fn on_leader_change(&self, epoch: Epoch, leader: Option<NodeId>) {
         self.view.send_if_modified(|view| {
             let view = view.get_or_insert_default();
             let has_changed = (view.epoch, view.leader) != (epoch, leader);
@@ -200,7 +200,7 @@ impl Shared {
     fn show_link(&self, locations: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
         let addresses = locations.iter().flat_map(|(node, location)| {
-            let cached = self.names.known(&location.addresses).into_iter();
+            let cached = self.names.cached_addresses(&location.addresses).into_iter();
             cached.map(|address| (*node, address))
         });
         link.set_members(addresses);

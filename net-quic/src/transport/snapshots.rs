@@ -38,7 +38,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match platform::spawn_blocking(work).await {
         Ok(done) => *done.downcast().expect("it is what `work` has returned"),
-        Err(ended) => match ended.try_into_panic() {
+        Err(join_error) => match join_error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The runtime is shutting down and will drop this task too.
             Err(_) => std::future::pending().await,
@@ -47,7 +47,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 }
 
 /// How long shutdown waits for a snapshot write, which stops after its current chunk.
-const STOPS_WITHIN: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A snapshot transfer in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,7 +96,7 @@ pub(crate) struct SnapshotTransfers {
     offers: watch::Sender<Offers>,
     /// The error, if any, of the last attempt to write a local snapshot. Updated after every
     /// attempt.
-    pub(crate) keeps: watch::Sender<Option<String>>,
+    pub(crate) last_save_error: watch::Sender<Option<String>>,
     state: Mutex<State>,
     /// Set once the replica has stopped. No new write starts after that.
     has_ended: AtomicBool,
@@ -125,34 +125,34 @@ struct Offers {
     /// The highest epoch of any accepted offer.
     epoch: Epoch,
     /// Incremented for each accepted offer and when the replica stops, which ends the previous
-    /// `Turn`.
-    taken: u64,
+    /// `ReceivePermit`.
+    generation: u64,
     /// The snapshot being received in that epoch.
     arriving: Option<SnapshotId>,
 }
 
 /// The right to receive a snapshot. Lasts until a later offer is accepted or the replica stops.
-pub(crate) struct Turn<'a> {
+pub(crate) struct ReceivePermit<'a> {
     number: u64,
     offers: &'a watch::Sender<Offers>,
 }
 
-impl Turn<'_> {
+impl ReceivePermit<'_> {
     pub(crate) fn is_over(&self) -> bool {
-        self.offers.borrow().taken != self.number
+        self.offers.borrow().generation != self.number
     }
 
-    pub(crate) async fn over(&self) {
+    pub(crate) async fn revoked(&self) {
         let mut offers = self.offers.subscribe();
         // The sender is borrowed, so the channel cannot close.
-        let _ = offers.wait_for(|now| now.taken != self.number).await;
+        let _ = offers.wait_for(|now| now.generation != self.number).await;
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ReceivePermit<'_> {
     fn drop(&mut self) {
         self.offers.send_if_modified(|now| {
-            if now.taken == self.number {
+            if now.generation == self.number {
                 now.arriving = None;
             }
             false
@@ -174,7 +174,7 @@ impl SnapshotTransfers {
             shared: Arc::downgrade(shared),
             arriving: tokio::sync::Mutex::default(),
             offers: watch::Sender::new(Offers::default()),
-            keeps: watch::Sender::default(),
+            last_save_error: watch::Sender::default(),
             state: Mutex::default(),
             has_ended: AtomicBool::new(false),
             writing: RwLock::default(),
@@ -190,7 +190,7 @@ impl SnapshotTransfers {
     /// request again.
     pub(crate) fn stop_writing(&self) {
         self.has_ended.store(true, Relaxed);
-        self.offers.send_modify(|now| now.taken += 1);
+        self.offers.send_modify(|now| now.generation += 1);
     }
 
     /// Whether the replica has stopped.
@@ -199,7 +199,7 @@ impl SnapshotTransfers {
     }
 
     /// Waits until the replica has stopped.
-    async fn ended(&self) {
+    async fn wait_until_stopped(&self) {
         let mut offers = self.offers.subscribe();
         // The sender is borrowed, so the channel cannot close.
         let _ = offers.wait_for(|_| self.has_ended()).await;
@@ -211,7 +211,7 @@ impl SnapshotTransfers {
         drop(self.writing.write().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Stops writing, and waits up to `STOPS_WITHIN` for writes in progress. A state machine that
+    /// Stops writing, and waits up to `STOP_TIMEOUT` for writes in progress. A state machine that
     /// hangs in its snapshot is abandoned, and its output is discarded.
     pub(crate) async fn end_writing(self: &Arc<Self>) {
         self.stop_writing();
@@ -222,7 +222,7 @@ impl SnapshotTransfers {
         }
         let transfers = Arc::clone(self);
         let written = platform::spawn_blocking(move || transfers.wait_until_written());
-        if timeout(STOPS_WITHIN, written).await.is_err() {
+        if timeout(STOP_TIMEOUT, written).await.is_err() {
             tracing::warn!("abandoning a snapshot on which the state machine makes no progress");
         }
     }
@@ -265,7 +265,11 @@ impl SnapshotTransfers {
     ///
     /// An epoch counts only during its transfer. A restarted Multi-Paxos node knows no epoch until
     /// there is a leader, and the candidate may need its snapshot in order to become one.
-    pub(crate) fn turn(&self, epoch: Epoch, id: SnapshotId) -> Result<Turn<'_>, BulkError> {
+    pub(crate) fn turn(
+        &self,
+        epoch: Epoch,
+        id: SnapshotId,
+    ) -> Result<ReceivePermit<'_>, BulkError> {
         let mut turn = Err("");
         self.offers.send_if_modified(|now| {
             let is_busy = |other| epoch < now.epoch || (epoch == now.epoch && other != id);
@@ -274,17 +278,17 @@ impl SnapshotTransfers {
                 return false;
             }
             now.epoch = epoch;
-            now.taken += 1;
+            now.generation += 1;
             now.arriving = Some(id);
-            turn = Ok(now.taken);
+            turn = Ok(now.generation);
             true
         });
         match turn {
-            Ok(number) => Ok(Turn {
+            Ok(number) => Ok(ReceivePermit {
                 number,
                 offers: &self.offers,
             }),
-            Err(why) => Err(BulkError::Refused(why.into())),
+            Err(error) => Err(BulkError::Refused(error.into())),
         }
     }
 

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    Echo, Message, Node, PATIENCE, authority, client, config, in_virtual_time, node, raw, start,
+    Echo, Message, Node, WAIT_LIMIT, authority, client, config, in_virtual_time, node, raw, start,
     until,
 };
 use bytes::Bytes;
@@ -84,9 +84,9 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, given_up).await.unwrap();
+    tokio::time::timeout(WAIT_LIMIT, given_up).await.unwrap();
     let client = client(&ca, Role::Client, &[&node_1]);
-    client.inspect(NodeId(1), PATIENCE).await.unwrap();
+    client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
 }
 
@@ -101,7 +101,7 @@ fn call(client: &Client) -> impl Future<Output = bool> + use<> {
     let client = client.clone();
     async move {
         let body = Bytes::from_static(b"here");
-        let response = client.call(ClientId(1), Sequence(1), body, PATIENCE);
+        let response = client.call(ClientId(1), Sequence(1), body, WAIT_LIMIT);
         matches!(response.await, Ok(Answer::Done(_)))
     }
 }
@@ -215,9 +215,9 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
     let mut node_2 = start(config(ca.issue(Role::Node(NodeId(2))).unwrap(), 2, 2));
     names.set("two", &[node_2.address]);
     node_1.connected_to(2).await;
-    node_1.say(2, Message::Beat { number: 2 });
+    node_1.send(2, Message::Beat { number: 2 });
     assert_eq!(
-        node_2.hear().await,
+        node_2.receive().await,
         (NodeId(1), Message::Beat { number: 2 })
     );
 }
@@ -299,7 +299,7 @@ async fn a_client_waits_for_a_slow_name_server() {
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     client.set_resolver(Arc::new(Slow(node_1.address)));
     tokio::time::pause();
-    client.inspect(NodeId(1), PATIENCE).await.unwrap();
+    client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
 }
 
 #[tokio::test]
@@ -308,7 +308,7 @@ async fn a_call_to_a_node_whose_name_cannot_be_resolved_reports_it() {
     let hosts = [(NodeId(1), host("one:7"))].into();
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     client.set_resolver(Arc::new(Names::default()));
-    let error = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    let error = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     let reason = "the host name one cannot be resolved: no such host";
     assert!(error.to_string().contains(reason), "{error}");
 }
@@ -319,6 +319,6 @@ async fn a_call_to_an_invalid_address_reports_it() {
     let identity = ca.issue(Role::Client).unwrap();
     let everywhere = [(NodeId(1), ([0, 0, 0, 0], 7000).into())].into();
     let client = Client::connect(everywhere, &identity, Limits::default(), None).unwrap();
-    let error = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    let error = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     assert!(error.to_string().contains("to listen at"), "{error}");
 }

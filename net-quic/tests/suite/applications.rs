@@ -1,7 +1,7 @@
 //! Applications that fail outside `apply`: in snapshots, and when their node stops.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine, runtime::Placement, service::replicated_log::Limits,
@@ -92,7 +92,7 @@ async fn a_node_whose_snapshots_panic_continues_without_them() {
         let freeze = |_| -> Frozen { panic!("as the test wants it") };
         let node = start(&cluster, placement, frequent_snapshots(), freeze).await;
         let client = cluster.client().unwrap();
-        let mut session = client.session(PATIENCE).await.unwrap();
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
         for count in 1..=3 {
             assert_eq!(session.call("count").await.unwrap()[..], [count]);
             until("it says so", || node.snapshots().not_kept >= count.into()).await;
@@ -142,7 +142,7 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
             let machine = BlockingMachine { in_place: true };
             let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
             let client = cluster.client().unwrap();
-            let mut session = client.session(PATIENCE).await.unwrap();
+            let mut session = client.session(WAIT_LIMIT).await.unwrap();
             assert_eq!(session.call("wait").await.unwrap(), "waited");
             node.unwrap().shutdown().await.unwrap();
         });
@@ -150,12 +150,12 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_application_that_blocks_a_tokio_thread_is_told_the_remedy() {
+async fn blocking_a_tokio_thread_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
     let machine = BlockingMachine { in_place: false };
     let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
     let client = cluster.client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     let call = tokio::spawn(async move { session.call("wait").await });
     let reason = node.unwrap().wait().await.unwrap_err().to_string();
     assert!(
@@ -173,7 +173,7 @@ async fn a_node_that_breaks_fails_the_test_of_its_cluster_although_the_others_co
     };
     let cluster = TestCluster::<Raft, _>::start(3, machine).await;
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("wait").await.unwrap(), "waited");
 }
 
@@ -185,7 +185,7 @@ async fn a_test_may_expect_that_a_node_breaks_and_start_it_again() {
     };
     let mut cluster = TestCluster::<Raft, _>::start(1, machine).await;
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     let call = tokio::spawn(async move { session.call("wait").await });
     let reason = cluster.ended(NodeId(1)).await.unwrap_err().to_string();
     assert!(reason.contains("the application panicked"), "{reason}");
@@ -200,7 +200,7 @@ async fn a_node_that_cannot_restore_its_state_ends_the_wait_until_it_is_ready() 
     let empty = |_| -> Frozen { Box::new(iter::empty()) };
     let node = start(&cluster, Placement::Apart, frequent_snapshots(), empty).await;
     let client = cluster.client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     until("it has a snapshot", || node.snapshots().kept > 0).await;
     node.shutdown().await.unwrap();
@@ -235,7 +235,7 @@ async fn a_snapshot_that_is_being_written_ends_with_its_node() {
     };
     let node = start(&cluster, Placement::Apart, frequent_snapshots(), freeze).await;
     let client = cluster.client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     started_rx.recv().await.unwrap();
     node.shutdown().await.unwrap();
@@ -258,7 +258,7 @@ async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
     let client = cluster.client().unwrap();
     let mut sessions = Vec::new();
     for _ in 0..3 {
-        sessions.push(client.session(PATIENCE).await.unwrap());
+        sessions.push(client.session(WAIT_LIMIT).await.unwrap());
     }
     assert_eq!(sessions[0].call("count").await.unwrap()[..], [1]);
     let limit_file = cluster.data(NodeId(1)).join("sessions");

@@ -3,7 +3,7 @@
 // The released recovery functions forward to `create_cluster`, so these tests cover both.
 #![allow(deprecated)]
 
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, Index, NodeId, OnDisk, Sequence, StateMachine,
@@ -99,7 +99,7 @@ impl StateMachine for Counter {
 
 /// Returns the result of the last command.
 async fn write(cluster: &ClusterDir, commands: u64) -> u64 {
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+    let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     let mut count = Bytes::new();
     for _ in 0..commands {
         count = session.call(&COMMAND[..]).await.unwrap();
@@ -152,7 +152,7 @@ async fn serves_a_backup_and_a_blank_node<A: LogProtocol<Options: Send>>() {
     })
     .await;
     let (blank, address) = (Counter::default(), free_addresses(1)[0]);
-    let joined = dir.join::<A, _>(NodeId(2), address, blank.clone(), PATIENCE);
+    let joined = dir.join::<A, _>(NodeId(2), address, blank.clone(), WAIT_LIMIT);
     let joined = joined.await.unwrap();
     blank.reaches(20).await;
     assert!(joined.snapshots().received > 0);
@@ -174,7 +174,7 @@ async fn recovers<A: LogProtocol<Options: Send>>() {
     let behind_its_log = state.copy();
     // Too short for another checkpoint.
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("short").await.unwrap(), "11");
     cluster.stop(NodeId(1)).await;
     let data = cluster.dir().data(NodeId(1));
@@ -255,7 +255,7 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
     let (mut cluster, state) = truncated::<Raft>().await;
     let call = async |cluster: &ClusterDir, sequence| {
         let client = cluster.client().unwrap();
-        let pending_call = client.call(ClientId(7), Sequence(sequence), Bytes::new(), PATIENCE);
+        let pending_call = client.call(ClientId(7), Sequence(sequence), Bytes::new(), WAIT_LIMIT);
         pending_call.await.unwrap()
     };
     call(cluster.dir(), 0).await;
@@ -312,7 +312,7 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     let count = async |cluster: &ClusterDir, group| {
         let client = cluster.client().unwrap().group(GroupId(group));
         client
-            .session(PATIENCE)
+            .session(WAIT_LIMIT)
             .await
             .unwrap()
             .call(&COMMAND[..])

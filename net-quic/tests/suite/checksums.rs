@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cluster::{PATIENCE, until},
+    cluster::{WAIT_LIMIT, until},
     groups::hosts::Hosts,
 };
 use bytes::Bytes;
@@ -65,7 +65,7 @@ async fn start<A: LogProtocol<Options: Send>>() -> (TestCluster<A, Store>, [Stor
     let state = move |_: &_, node: NodeId| shared[usize::from(node.0) - 1].clone();
     let cluster = TestCluster::<A, _>::start(3, state).await;
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     session.call(put("replicated")).await.unwrap();
     (cluster, states)
 }
@@ -80,12 +80,12 @@ async fn names_a_diverged_leader<A: LogProtocol<Options: Send>>() {
     let (cluster, mut states) = start::<A>().await;
     let operator = cluster.dir().operator().unwrap();
     assert_eq!(metric(cluster.node(NodeId(1)), "state_diverged"), None);
-    let report = operator.compare_checksums(PATIENCE).await.unwrap();
+    let report = operator.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert!(report.all_agree() && report.replicas.len() == 3, "{report}");
 
     let leader = cluster.leader().await;
     states[usize::from(leader.0) - 1].apply(Index(1), &put("planted"));
-    let report = operator.compare_checksums(PATIENCE).await.unwrap();
+    let report = operator.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.diverged(), [leader], "{report}");
     let verdict = format!("DIVERGED at index {}: node {leader}", report.index);
     assert!(report.to_string().ends_with(&verdict), "{report}");
@@ -99,7 +99,7 @@ async fn names_a_diverged_leader<A: LogProtocol<Options: Send>>() {
     .await;
 
     let client = cluster.dir().client().unwrap();
-    let denied = client.compare_checksums(PATIENCE).await.unwrap_err();
+    let denied = client.compare_checksums(WAIT_LIMIT).await.unwrap_err();
     let is_denied = matches!(denied, CompareError::Call(CallError::Denied(_)));
     assert!(is_denied, "{denied}");
 }
@@ -144,7 +144,7 @@ async fn each_group_of_a_host_is_compared_on_its_own() {
     let operator = all.client(Role::Operator);
 
     let report = operator.group(GroupId(7));
-    let report = report.compare_checksums(PATIENCE).await.unwrap();
+    let report = report.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.diverged(), [NodeId(2)], "{report}");
     until("the host raises the metric of that group", || {
         let metrics = all.hosts[&2].metrics();
@@ -154,7 +154,7 @@ async fn each_group_of_a_host_is_compared_on_its_own() {
 
     // The state machine of this group has no checksum.
     let report = operator.group(GroupId(8));
-    let report = report.compare_checksums(PATIENCE).await.unwrap();
+    let report = report.compare_checksums(WAIT_LIMIT).await.unwrap();
     assert_eq!(report.unknown(), NODES, "{report}");
     assert!(!report.all_agree());
     let metrics = all.hosts[&2].metrics();

@@ -1,7 +1,7 @@
 //! Client connections: why a node rejects one, and how it closes one.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, PATIENCE, authority, config, in_virtual_time, start};
+use crate::cluster::{Echo, WAIT_LIMIT, authority, config, in_virtual_time, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -22,14 +22,14 @@ async fn a_rejected_client_learns_why() {
     let addresses = [(NodeId(1), node_1.address)];
     let connect = || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
     let (first, second) = (connect(), connect());
-    let rejected = first.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    let rejected = first.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     assert!(
         rejected.to_string().contains("not serving yet"),
         "{rejected}"
     );
     node_1.endpoint.serve(Echo, String::new);
-    first.inspect(NodeId(1), PATIENCE).await.unwrap();
-    let rejected = second.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    first.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
+    let rejected = second.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     let reason = "too many clients with this certificate";
     assert!(rejected.to_string().contains(reason), "{rejected}");
 }
@@ -57,7 +57,7 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
         let connect =
             || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
         let (first, second) = (connect(), connect());
-        first.inspect(NodeId(3), PATIENCE).await.unwrap();
+        first.inspect(NodeId(3), WAIT_LIMIT).await.unwrap();
         let time = Duration::from_secs(2);
         let rejected = loop {
             let call = second.call(ClientId(1), Sequence(1), Bytes::new(), time);
@@ -106,8 +106,14 @@ fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
         let client = Client::connect(addresses.into(), &identity, limits, None).unwrap();
         let since = tokio::time::Instant::now();
         while node_1.count(Counter::ClientsConnected) < 2 {
-            assert!(since.elapsed() < PATIENCE, "it never ends");
-            let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE);
+            assert!(since.elapsed() < WAIT_LIMIT, "it never ends");
+            let call = client.call_at(
+                NodeId(1),
+                ClientId(1),
+                Sequence(1),
+                Bytes::new(),
+                WAIT_LIMIT,
+            );
             assert_eq!(call.await, Ok(Answer::Done(Bytes::new())));
         }
     });

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Node, PATIENCE, authority, client, config, in_virtual_time, node, start,
+    CLUSTER, Echo, Node, WAIT_LIMIT, authority, client, config, in_virtual_time, node, start,
 };
 use bytes::Bytes;
 use consensus_core::{
@@ -45,7 +45,7 @@ fn a_client_outlives_runtimes_that_only_use_it_and_names_the_end_of_its_own() {
         let client = first.block_on(async { client(&ca, Role::Client, &[&node_1]) });
         (node_1, client)
     };
-    let inspect = || client.inspect(NodeId(1), PATIENCE);
+    let inspect = || client.inspect(NodeId(1), WAIT_LIMIT);
     second.block_on(inspect()).unwrap();
     drop(second);
     third.block_on(inspect()).unwrap();
@@ -71,7 +71,7 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_respon
                     ClientId(caller.into()),
                     Sequence(sequence),
                     body.clone(),
-                    PATIENCE,
+                    WAIT_LIMIT,
                 );
                 assert_eq!(call.await, Ok(done(sequence, &body)));
             }
@@ -119,7 +119,7 @@ async fn callers_that_are_woken_together_share_their_packets() {
         callers.spawn(async move {
             for turn in 0..TURNS {
                 let (id, turn, body) = (ClientId(caller.into()), Sequence(turn), "a body".into());
-                let call = client.call_at(NodeId(1), id, turn, body, PATIENCE);
+                let call = client.call_at(NodeId(1), id, turn, body, WAIT_LIMIT);
                 call.await.unwrap();
             }
         });
@@ -145,12 +145,13 @@ async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
         )
     };
     // Allow time for connecting.
-    assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
-    let (unanswered, other) = tokio::join!(call(b"never", SHORT_TIMEOUT), call(b"other", PATIENCE));
+    assert_eq!(call(b"first", WAIT_LIMIT).await, Ok(done(1, b"first")));
+    let (unanswered, other) =
+        tokio::join!(call(b"never", SHORT_TIMEOUT), call(b"other", WAIT_LIMIT));
     assert_eq!(unanswered, Err(CallError::Timeout));
     assert!(CallError::Timeout.is_unknown());
     assert_eq!(other, Ok(done(1, b"other")));
-    assert_eq!(call(b"unknown", PATIENCE).await, Ok(Answer::Unknown));
+    assert_eq!(call(b"unknown", WAIT_LIMIT).await, Ok(Answer::Unknown));
 }
 
 #[tokio::test]
@@ -158,7 +159,7 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     let ca = authority();
     let (node_1, not_serving) = (serving(&ca, 1), node(&ca, 2, 1));
     let client = client(&ca, Role::Client, &[&node_1, &not_serving]);
-    let call = |node, body| client.call_at(node, ClientId(1), Sequence(1), body, PATIENCE);
+    let call = |node, body| client.call_at(node, ClientId(1), Sequence(1), body, WAIT_LIMIT);
     let error = call(NodeId(2), Bytes::new()).await.unwrap_err();
     assert!(
         matches!(
@@ -203,7 +204,7 @@ async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
                 ClientId(number),
                 Sequence(1),
                 Bytes::new(),
-                PATIENCE,
+                WAIT_LIMIT,
             );
             assert_eq!(call.await, Ok(done(1, b"")));
         });
@@ -227,7 +228,7 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
     };
     let (address, identity) = (node_1.address, ca.issue(Role::Client).unwrap());
     let client = Client::connect([(NodeId(1), address)].into(), &identity, limits, None).unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     while node_1.count(Counter::ClientsConnected) < 3 {
         session.call("as before").await.unwrap();
     }
@@ -248,21 +249,21 @@ fn a_node_that_responds_to_others_is_not_left_because_one_call_is_slow() {
         let call = |body: &'static [u8], timeout| {
             client.call(ClientId(1), Sequence(1), Bytes::from_static(body), timeout)
         };
-        assert_eq!(call(b"first", PATIENCE).await, Ok(done(1, b"first")));
+        assert_eq!(call(b"first", WAIT_LIMIT).await, Ok(done(1, b"first")));
         let others = async {
             loop {
-                assert_eq!(call(b"other", PATIENCE).await, Ok(done(1, b"other")));
+                assert_eq!(call(b"other", WAIT_LIMIT).await, Ok(done(1, b"other")));
             }
         };
         tokio::select! {
             slow = call(b"never", 60 * SHORT_TIMEOUT) => assert_eq!(slow, Err(CallError::Timeout)),
             () = others => {}
         }
-        assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
+        assert_eq!(call(b"next", WAIT_LIMIT).await, Ok(done(1, b"next")));
         assert_eq!(node_2.count(Counter::Calls), 0);
         // No other caller gets a response either, so the node may be down.
         assert_eq!(call(b"never", SHORT_TIMEOUT).await, Err(CallError::Timeout));
-        assert_eq!(call(b"next", PATIENCE).await, Ok(done(1, b"next")));
+        assert_eq!(call(b"next", WAIT_LIMIT).await, Ok(done(1, b"next")));
         assert_eq!(node_2.count(Counter::Calls), 1);
     });
 }
@@ -315,7 +316,7 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
     }
     let client = client(&ca, Role::Client, &[&nodes[0], &nodes[1], &nodes[2]]);
     for sequence in 1..=3 {
-        let call = client.call(ClientId(1), Sequence(sequence), Bytes::new(), PATIENCE);
+        let call = client.call(ClientId(1), Sequence(sequence), Bytes::new(), WAIT_LIMIT);
         assert_eq!(call.await, Ok(done(sequence, b"")));
     }
     assert_eq!(nodes[0].count(Counter::Calls), 1, "the hint is remembered");
@@ -339,7 +340,13 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
     let caller = client.clone();
     let call = tokio::spawn(async move {
         caller
-            .call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE)
+            .call_at(
+                NodeId(1),
+                ClientId(1),
+                Sequence(1),
+                Bytes::new(),
+                WAIT_LIMIT,
+            )
             .await
     });
     crate::cluster::until("the call has been taken", || {
@@ -398,7 +405,7 @@ async fn calls_in_flight_on_one_connection_are_bounded() {
         callers.spawn(async move {
             // Small, so that many arrive in one read.
             let body = vec![0; 10].into();
-            let call = client.call_at(NodeId(1), ClientId(1), Sequence(sequence), body, PATIENCE);
+            let call = client.call_at(NodeId(1), ClientId(1), Sequence(sequence), body, WAIT_LIMIT);
             assert!(matches!(call.await, Ok(Answer::Done(_))));
         });
     }
@@ -420,14 +427,17 @@ fn an_operator_isolates_a_node_and_heals_it_again() {
         crate::cluster::introduce(&[&node_1, &node_2]);
         node_1.connected_to(2).await;
         let operator = client(&ca, Role::Operator, &[&node_1]);
-        operator.link(NodeId(1), "isolate", PATIENCE).await.unwrap();
+        operator
+            .link(NodeId(1), "isolate", WAIT_LIMIT)
+            .await
+            .unwrap();
         assert_eq!(node_1.loses().await, NodeId(2));
         let error = operator
-            .link(NodeId(1), "lag 2", PATIENCE)
+            .link(NodeId(1), "lag 2", WAIT_LIMIT)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("known are cut"), "{error}");
-        operator.link(NodeId(1), "heal", PATIENCE).await.unwrap();
+        operator.link(NodeId(1), "heal", WAIT_LIMIT).await.unwrap();
         node_1.connected_to(2).await;
     });
 }
@@ -439,7 +449,13 @@ async fn a_client_of_another_authority_reaches_no_node() {
     let node_1 = serving(&ca, 1);
     let client = client(&other, Role::Client, &[&node_1]);
     let error = client
-        .call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), PATIENCE)
+        .call_at(
+            NodeId(1),
+            ClientId(1),
+            Sequence(1),
+            Bytes::new(),
+            WAIT_LIMIT,
+        )
         .await;
     assert!(
         matches!(error, Err(CallError::Unreachable { .. })),
@@ -467,7 +483,7 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
     let client = client(&ca, Role::Client, &[&node_1]);
     let call = |size: usize| {
         let body = size.to_string().into();
-        let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), body, PATIENCE);
+        let call = client.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT);
         async move {
             let Ok(Answer::Done(result)) = call.await else {
                 panic!("no response of {size} bytes")
@@ -488,7 +504,7 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
 /// A client of wire version 1 gets *unknown* for an oversized response, and its connection stays
 /// open.
 #[tokio::test]
-async fn an_old_client_is_told_unknown_where_a_response_is_too_long_for_it() {
+async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
     let ca = authority();
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(LargeResponses, String::new);
@@ -506,7 +522,7 @@ async fn an_old_client_is_told_unknown_where_a_response_is_too_long_for_it() {
     .unwrap();
     let call = |size: usize| {
         let body = size.to_string().into();
-        old.call_at(NodeId(1), ClientId(1), Sequence(1), body, PATIENCE)
+        old.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT)
     };
     assert_eq!(call(9 << 20).await, Ok(Answer::Unknown));
     assert!(matches!(call(7 << 20).await, Ok(Answer::Done(_))));
@@ -534,8 +550,8 @@ async fn connections_that_are_never_replaced_and_calls_that_never_end_are_possib
     node_2.connected_to(1).await;
     node_1.connected_to(2).await;
     let beat = crate::cluster::Message::Beat { number: 1 };
-    node_2.say(1, beat.clone());
-    assert_eq!(node_1.hear().await, (NodeId(2), beat));
+    node_2.send(1, beat.clone());
+    assert_eq!(node_1.receive().await, (NodeId(2), beat));
 
     node_1.endpoint.serve(Echo, String::new);
     let identity = ca.issue(Role::Client).unwrap();
@@ -548,6 +564,6 @@ async fn connections_that_are_never_replaced_and_calls_that_never_end_are_possib
         client.inspect(NodeId(1), Duration::MAX).await.unwrap();
         results.map(|result| result.unwrap().last().copied())
     };
-    let results = tokio::time::timeout(PATIENCE, calls).await;
+    let results = tokio::time::timeout(WAIT_LIMIT, calls).await;
     assert_eq!(results, Ok([Some(b'a'); 2]));
 }

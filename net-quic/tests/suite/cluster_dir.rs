@@ -1,7 +1,7 @@
 //! `ClusterDir`: certificate renewal, and less common ways to start nodes.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{PATIENCE, in_virtual_time, until};
+use crate::cluster::{WAIT_LIMIT, in_virtual_time, until};
 use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine, platform::wall_clock, runtime::Runnable, service::Answer,
@@ -106,7 +106,7 @@ fn an_existing_empty_directory_is_rejected_and_stays_empty() {
 async fn a_test_cluster_survives_a_stopped_leader_and_removes_its_directory() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Count::default()).await;
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
@@ -131,7 +131,7 @@ async fn a_node_of_a_cluster_for_a_test_restarts_from_a_snapshot() {
     })
     .await;
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     for count in 1..=2 {
         assert_eq!(
             session.call(vec![0_u8; 20 << 10]).await.unwrap()[..],
@@ -202,7 +202,7 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
     renew(20 * DAY);
     ClusterCa::replace(cluster.path()).unwrap();
     let operator = cluster.operator().unwrap();
-    operator.inspect(NodeId(1), PATIENCE).await.unwrap();
+    operator.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     let is_of_old = || old.has_issued(&cluster.identity(Role::Operator).unwrap().chain()[0]);
     assert!(is_of_old());
     renew(DAY / 2);
@@ -232,7 +232,7 @@ fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
         })
         .await;
         for node in [1, 2] {
-            operator.inspect(NodeId(node), PATIENCE).await.unwrap();
+            operator.inspect(NodeId(node), WAIT_LIMIT).await.unwrap();
         }
     });
 }
@@ -254,7 +254,7 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     };
     let inspect = async |credentials: &ClusterDir| {
         let operator = credentials.operator().unwrap();
-        operator.inspect(NodeId(1), PATIENCE).await
+        operator.inspect(NodeId(1), WAIT_LIMIT).await
     };
     let node_1 = start().await;
     inspect(&impostor).await.unwrap();
@@ -285,7 +285,7 @@ fn settings_at<A: Runnable>(
 
 /// For clusters of which only the host names are known when the directory is created.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_are_told_each_others_hosts_after_the_start_and_any_of_them_serves_reads() {
+async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
     let directory = TempDir::new().unwrap();
     let unknown = ["0.0.0.0:0".parse().unwrap(); 2];
     let cluster = ClusterDir::open_or_create(&directory.path().join("cluster"), &unknown).unwrap();
@@ -308,11 +308,11 @@ async fn nodes_are_told_each_others_hosts_after_the_start_and_any_of_them_serves
         client.set_host(*node, host.clone());
         nodes.push(started);
     }
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     for node in &nodes {
         node.wait_until_ready().await.unwrap();
-        let read = client.read_at(node.id(), "read", PATIENCE).await;
+        let read = client.read_at(node.id(), "read", WAIT_LIMIT).await;
         assert_eq!(read, Ok(Answer::Done(vec![1].into())));
     }
 }

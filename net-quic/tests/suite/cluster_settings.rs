@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cluster::{PATIENCE, in_virtual_time, until},
+    cluster::{WAIT_LIMIT, in_virtual_time, until},
     groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session},
 };
 use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
@@ -48,7 +48,7 @@ impl<A: LogProtocol> Nodes<A> {
     /// Commits a command, and waits until all these nodes have applied it.
     async fn commit_at(&self, ids: &[u16]) {
         let client = self.cluster.client().unwrap();
-        add(&mut client.session(PATIENCE).await.unwrap(), 1).await;
+        add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
         let applied = |id: &u16| self.running[id].progress().applied;
         let last = self.running.keys().map(applied).max().unwrap();
         until("the nodes have applied it", || {
@@ -57,16 +57,16 @@ impl<A: LogProtocol> Nodes<A> {
         .await;
     }
 
-    /// Waits until a field of a node's status contains `wanted`.
-    async fn until_reported(&self, id: u16, field: &str, wanted: &str) {
+    /// Waits until a field of a node's status contains `expected`.
+    async fn until_reported(&self, id: u16, field: &str, expected: &str) {
         let operator = self.cluster.operator().unwrap();
         let inspect = async || {
-            let text = operator.inspect(NodeId(id), PATIENCE).await.unwrap();
+            let text = operator.inspect(NodeId(id), WAIT_LIMIT).await.unwrap();
             let status: serde_json::Value = serde_json::from_str(&text).unwrap();
             let value = status[field].to_string();
-            value.contains(wanted).then_some(()).ok_or((field, value))
+            value.contains(expected).then_some(()).ok_or((field, value))
         };
-        retry(PATIENCE, inspect).await;
+        retry(WAIT_LIMIT, inspect).await;
     }
 }
 
@@ -74,19 +74,26 @@ impl<A: LogProtocol> Nodes<A> {
 async fn leases_change_in_two_rounds<A: LogProtocol>(
     name: &str,
     transitional: A::Options,
-    on: A::Options,
+    enabled: A::Options,
 ) {
     let mut nodes = Nodes::<A>::new();
-    for (id, options) in [(1, &on), (2, &Default::default()), (3, &Default::default())] {
+    for (id, options) in [
+        (1, &enabled),
+        (2, &Default::default()),
+        (3, &Default::default()),
+    ] {
         nodes.restart(id, options).await;
     }
     for id in 1..=3 {
         nodes.until_reported(id, "settings_differ", name).await;
     }
     nodes.commit_at(&[2, 3]).await;
-    let odd = nodes.running[&1].progress();
-    assert_eq!((odd.applied.0, odd.leadership.leader), (0, None));
-    for options in [&transitional, &on] {
+    let mismatched = nodes.running[&1].progress();
+    assert_eq!(
+        (mismatched.applied.0, mismatched.leadership.leader),
+        (0, None)
+    );
+    for options in [&transitional, &enabled] {
         for id in 1..=3 {
             nodes.restart(id, options).await;
             nodes.commit_at(&[1, 2, 3]).await;
@@ -97,22 +104,23 @@ async fn leases_change_in_two_rounds<A: LogProtocol>(
 #[test]
 fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
     in_virtual_time(async {
-        let with = |percent| raft::Options {
+        let options_with = |percent| raft::Options {
             lease_percent: Some(percent),
             ..Default::default()
         };
-        leases_change_in_two_rounds::<Raft>("`leases`", with(0), with(80)).await;
+        leases_change_in_two_rounds::<Raft>("`leases`", options_with(0), options_with(80)).await;
     });
 }
 
 #[test]
 fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
     in_virtual_time(async {
-        let with = |millis| multipaxos::Options {
+        let options_with = |millis| multipaxos::Options {
             lease: Some(Duration::from_millis(millis)),
             ..Default::default()
         };
-        leases_change_in_two_rounds::<MultiPaxos>("`lease`", with(0), with(200)).await;
+        leases_change_in_two_rounds::<MultiPaxos>("`lease`", options_with(0), options_with(200))
+            .await;
     });
 }
 
@@ -149,19 +157,19 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
         sessions_max: 2,
         ..Limits::default()
     };
-    let odd = hosts.hosts[&3].start_replica(settings(), limits, Sum::default());
-    let odd = odd.await.unwrap();
+    let mismatched = hosts.hosts[&3].start_replica(settings(), limits, Sum::default());
+    let mismatched = mismatched.await.unwrap();
     let stats = hosts.hosts[&3].stats();
     until("it drops messages", || {
         stats.count(Counter::SettingsDiffer) > 0
     })
     .await;
     assert_eq!(add(&mut second, 1).await, 1);
-    assert_eq!(odd.progress().applied.0, 0);
+    assert_eq!(mismatched.progress().applied.0, 0);
     // Node 3 is needed for a quorum from here on.
     hosts.stop(1).await;
     assert_eq!(add(&mut session(&client, 1).await, 1).await, 1);
-    odd.shutdown().await.unwrap();
+    mismatched.shutdown().await.unwrap();
     hosts.try_start(3, settings()).await.unwrap();
     assert_eq!(add(&mut second, 1).await, 2);
 }
@@ -190,15 +198,20 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
 #[test]
 fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
     in_virtual_time(async {
-        let with = |percent, millis| raft::Options {
+        let options_with = |percent, millis| raft::Options {
             lease_percent: Some(percent),
             ..raft::Options::default().with_election_timeout(Duration::from_millis(millis))
         };
         let mut nodes = Nodes::<Raft>::new();
         for id in 1..=3 {
-            nodes.restart(id, &with(50, 500)).await;
+            nodes.restart(id, &options_with(50, 500)).await;
         }
-        for options in [with(0, 800), with(60, 800), with(0, 800), with(50, 300)] {
+        for options in [
+            options_with(0, 800),
+            options_with(60, 800),
+            options_with(0, 800),
+            options_with(50, 300),
+        ] {
             for (id, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
                 nodes.stop(id).await;
                 nodes.commit_at(&others).await;
@@ -207,7 +220,7 @@ fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
             }
         }
         // This node could vote while a leader's lease lasts.
-        nodes.restart(1, &with(0, 200)).await;
+        nodes.restart(1, &options_with(0, 200)).await;
         nodes
             .until_reported(1, "settings_differ", "`election_timeout` is 200ms")
             .await;
@@ -217,14 +230,14 @@ fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
 #[test]
 fn a_permanent_setting_cannot_change_even_on_all_nodes() {
     in_virtual_time(async {
-        let with = |name, value| {
+        let options_with = |name, value| {
             let mut options = multipaxos::Options::default();
             consensus_core::options::apply::<MultiPaxos>(&mut options, [(name, value)]).unwrap();
             options
         };
         let mut nodes = Nodes::<MultiPaxos>::new();
         // A mistake can be corrected until the first record is written.
-        nodes.restart(1, &with("alpha", "9")).await;
+        nodes.restart(1, &options_with("alpha", "9")).await;
         for id in 1..=3 {
             nodes.restart(id, &Default::default()).await;
         }
@@ -234,7 +247,7 @@ fn a_permanent_setting_cannot_change_even_on_all_nodes() {
         }
         for (changed, value) in [("phase1", "3"), ("phase2", "3"), ("alpha", "9")] {
             let mut settings = nodes.cluster.settings::<MultiPaxos>(NodeId(1)).unwrap();
-            settings.protocol = with(changed, value);
+            settings.protocol = options_with(changed, value);
             let started = nodes
                 .cluster
                 .start_with(settings, Limits::default(), Sum::default());
@@ -245,7 +258,7 @@ fn a_permanent_setting_cannot_change_even_on_all_nodes() {
             );
         }
         for id in 1..=3 {
-            nodes.restart(id, &with("keep_bytes", "1KiB")).await;
+            nodes.restart(id, &options_with("keep_bytes", "1KiB")).await;
         }
         nodes.commit_at(&[1, 2, 3]).await;
     });

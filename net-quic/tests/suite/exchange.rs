@@ -1,7 +1,7 @@
 //! Peer messages and client requests when no node misbehaves.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Message, PATIENCE, authority, client, introduce, node};
+use crate::cluster::{Echo, Message, WAIT_LIMIT, authority, client, introduce, node};
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, runtime::Transport, service::Answer};
 use net_quic::Role;
@@ -22,10 +22,10 @@ async fn two_peers_exchange_messages_of_every_class() {
         },
         Message::Chunk { payload },
     ] {
-        node_1.say(2, message.clone());
-        assert_eq!(node_2.hear().await, (NodeId(1), message.clone()));
-        node_2.say(1, message.clone());
-        assert_eq!(node_1.hear().await, (NodeId(2), message));
+        node_1.send(2, message.clone());
+        assert_eq!(node_2.receive().await, (NodeId(1), message.clone()));
+        node_2.send(1, message.clone());
+        assert_eq!(node_1.receive().await, (NodeId(2), message));
     }
 }
 
@@ -49,7 +49,7 @@ async fn messages_of_one_class_keep_their_order() {
         node_2
     });
     for expected in 0..20_000 {
-        let (from, message) = node_1.hear().await;
+        let (from, message) = node_1.receive().await;
         assert_eq!(from, NodeId(2));
         assert!(matches!(message, Message::Entry { number, .. } if number == expected));
     }
@@ -69,13 +69,13 @@ async fn a_client_gets_a_response() {
         ClientId(9),
         Sequence(5),
         "hello".into(),
-        PATIENCE,
+        WAIT_LIMIT,
     );
     let response = call.await.unwrap();
     assert_eq!(
         response,
         Answer::Done(b"\x05\0\0\0\0\0\0\0hello"[..].into())
     );
-    let text = client.inspect(NodeId(1), PATIENCE).await.unwrap();
+    let text = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     assert_eq!(text, "{\"role\":\"leader\"}");
 }

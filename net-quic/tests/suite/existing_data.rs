@@ -1,7 +1,7 @@
 //! Clusters that are bootstrapped from existing data.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine};
 use multipaxos::MultiPaxos;
@@ -93,11 +93,11 @@ async fn check_existing_data<A: LogProtocol>() {
     assert_eq!(remaining, 1, "only the cluster is left");
 
     let mut nodes = start::<A>(&cluster, OLD).await;
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+    let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     session.call(OLD.to_le_bytes().to_vec()).await.unwrap();
     // No member has taken a snapshot yet, so this node receives the initial one.
     let (joiner_state, address) = (Numbers::default(), free_addresses(1)[0]);
-    let joined = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), PATIENCE);
+    let joined = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), WAIT_LIMIT);
     nodes.push(joined.await.unwrap());
     joiner_state.become_those_below(OLD + 1).await;
     for node in nodes {
@@ -160,7 +160,7 @@ async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
     let state = OnDisk::default();
     for _ in 0..2 {
         let node = cluster.start::<Raft, _>(NodeId(1), state.clone()).await;
-        let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+        let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("a command").await.unwrap();
         node.unwrap().shutdown().await.unwrap();
     }
@@ -209,7 +209,7 @@ async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
             );
         }
         let node = cluster.start::<Raft, _>(NodeId(1), OnDisk::default()).await;
-        let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+        let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("a command").await.unwrap();
         node.unwrap().shutdown().await.unwrap();
     }

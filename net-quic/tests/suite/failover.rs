@@ -1,7 +1,7 @@
 //! Clients are still served while some nodes are down, full or hung.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Node, PATIENCE, authority, client, config, node, start};
+use crate::cluster::{Echo, Node, WAIT_LIMIT, authority, client, config, node, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -39,7 +39,7 @@ async fn a_node_that_is_down_hides_none_of_those_behind_it() {
     let addresses = (1..).map(NodeId).zip(addresses).collect();
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-    let call = client.call(ClientId(1), Sequence(1), Bytes::new(), PATIENCE);
+    let call = client.call(ClientId(1), Sequence(1), Bytes::new(), WAIT_LIMIT);
     assert!(matches!(call.await, Ok(Answer::Done(_))));
 }
 
@@ -50,7 +50,7 @@ async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     let (node_1, node_2) = (rejecting(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
     node_2.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1, &node_2]);
-    client.session(PATIENCE).await.unwrap();
+    client.session(WAIT_LIMIT).await.unwrap();
 }
 
 /// While a node does not read, requests queue at the client, and cancelling does not dequeue them.
@@ -68,9 +68,17 @@ async fn abandoned_calls_use_bounded_memory() {
     let node_1 = start(settings);
     node_1.endpoint.serve(HangingGateway, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
-    client.inspect(NodeId(1), PATIENCE).await.unwrap();
+    client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     let body = Bytes::from(vec![0; 1 << 20]);
-    let call = || client.call_at(NodeId(1), ClientId(1), Sequence(1), body.clone(), PATIENCE);
+    let call = || {
+        client.call_at(
+            NodeId(1),
+            ClientId(1),
+            Sequence(1),
+            body.clone(),
+            WAIT_LIMIT,
+        )
+    };
     for number in 0..300 {
         // Each request is sent and immediately cancelled.
         let response = call().now_or_never();

@@ -17,8 +17,8 @@ async fn an_authority_read_from_its_files_issues_for_the_same_cluster() {
     let mut node_2 = node(&reloaded, 2, 1);
     crate::cluster::introduce(&[&node_1, &node_2]);
     node_2.connected_to(1).await;
-    node_2.say(1, crate::cluster::Message::Beat { number: 1 });
-    assert_eq!(node_1.hear().await.0, NodeId(2));
+    node_2.send(1, crate::cluster::Message::Beat { number: 1 });
+    assert_eq!(node_1.receive().await.0, NodeId(2));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Nodes whose frame limit is below the default size of a log batch.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_LIMIT;
 use consensus_core::{
     NodeId,
     kv::{put, store::KeyValue},
@@ -21,7 +21,7 @@ async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
 async fn a_needed_follower_catches_up_by_short_messages() {
     let cluster = TestDir::new(3);
     let (node_1, node_2) = (start(&cluster, 1).await, start(&cluster, 2).await);
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+    let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     // Two full appends.
     for _ in 0..64 {
         session.call(put(b"key", &[7; 32 << 10])).await.unwrap();

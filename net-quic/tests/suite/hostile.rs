@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Message, Node, PATIENCE, authority, client, config, introduce, node,
+    CLUSTER, Echo, Message, Node, WAIT_LIMIT, authority, client, config, introduce, node,
     raw::{self, CLIENT, PEER},
     start, until,
 };
@@ -29,7 +29,7 @@ fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
 
 async fn call(client: &Client, number: u64) -> Answer {
     let body = b"hello".to_vec().into();
-    let call = client.call(ClientId(7), Sequence(number), body, PATIENCE);
+    let call = client.call(ClientId(7), Sequence(number), body, WAIT_LIMIT);
     call.await.expect("a response")
 }
 
@@ -38,9 +38,9 @@ async fn assert_still_serves(ca: &ClusterCa, node_1: &mut Node) {
     let mut node_2 = node(ca, 2, 1);
     introduce(&[node_1, &node_2]);
     node_2.connected_to(1).await;
-    node_2.say(1, Message::Beat { number: 7 });
+    node_2.send(1, Message::Beat { number: 7 });
     assert_eq!(
-        node_1.hear().await,
+        node_1.receive().await,
         (NodeId(2), Message::Beat { number: 7 })
     );
 }
@@ -245,7 +245,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
         node_1.endpoint.reload(&identity).unwrap();
         let (connections_before, since) = (node_1.count(Counter::ClientsConnected), Instant::now());
         while node_1.count(Counter::ClientsConnected) < connections_before + 2 {
-            assert!(since.elapsed() < PATIENCE, "it is never replaced");
+            assert!(since.elapsed() < WAIT_LIMIT, "it is never replaced");
             number += 1;
             call(&caller, number).await;
         }
@@ -409,7 +409,7 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
     settings.limits.handshakes = 8;
     settings.limits.handshakes_from_one = 4;
     // Keep stalled handshakes from timing out.
-    settings.limits.handshake_deadline = 10 * PATIENCE;
+    settings.limits.handshake_deadline = 10 * WAIT_LIMIT;
     let node_1 = start(settings);
     node_1.endpoint.serve(Echo, String::new);
     let silent = ca.issue(Role::Client).unwrap();

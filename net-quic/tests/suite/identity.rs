@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::{
-    CLUSTER, Echo, Message, Node, PATIENCE, authority, client, config, in_virtual_time, introduce,
-    node,
+    CLUSTER, Echo, Message, Node, WAIT_LIMIT, authority, client, config, in_virtual_time,
+    introduce, node,
     raw::{self, CLIENT, Hello, PEER, Raw},
     start, until,
 };
@@ -23,7 +23,7 @@ pub(crate) fn node_identity(ca: &ClusterCa, id: u16) -> Identity {
 }
 
 /// Dials node 1 with a certificate, and sends `first`. The node may accept or reject it.
-pub(crate) async fn knock(
+pub(crate) async fn dial_and_send(
     node: &Node,
     identity: &Identity,
     alpn: &[u8],
@@ -56,9 +56,9 @@ async fn rejected(ca: &ClusterCa, node_1: &mut Node, dialled: Option<Raw>, count
     let mut node_2 = node(ca, 2, 1);
     introduce(&[node_1, &node_2]);
     node_2.connected_to(1).await;
-    node_2.say(1, Message::Beat { number: 7 });
+    node_2.send(1, Message::Beat { number: 7 });
     assert_eq!(
-        node_1.hear().await,
+        node_1.receive().await,
         (NodeId(2), Message::Beat { number: 7 })
     );
 }
@@ -72,7 +72,7 @@ async fn check(
     let ca = authority();
     let mut node_1 = node(&ca, 1, 1);
     let identity = identity(&ca);
-    let dialled = knock(&node_1, &identity, alpn, first).await;
+    let dialled = dial_and_send(&node_1, &identity, alpn, first).await;
     rejected(&ca, &mut node_1, dialled, counter).await;
 }
 
@@ -214,7 +214,7 @@ async fn a_certificate_of_another_cluster_is_rejected() {
     let both = vec![ca.certificate().clone(), other.certificate().clone()];
     let mut node_1 = start(config(node_identity(&ca, 1).trusting(both.clone()), 1, 1));
     let foreign_identity = node_identity(&other, 2).trusting(both);
-    let dialled = knock(&node_1, &foreign_identity, PEER, &raw::hello(2, 1).frame()).await;
+    let dialled = dial_and_send(&node_1, &foreign_identity, PEER, &raw::hello(2, 1).frame()).await;
     rejected(&ca, &mut node_1, dialled, Counter::WrongCluster).await;
 }
 
@@ -351,7 +351,7 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
         stream.write_all(piece).await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(node_1.hear().await, (NodeId(2), sent));
+    assert_eq!(node_1.receive().await, (NodeId(2), sent));
 }
 
 /// X6: a connection that never sends a hello.
@@ -419,11 +419,11 @@ async fn frames_of_an_earlier_run_are_dropped() {
     let (old, new) = (dial().await.unwrap(), dial().await.unwrap());
     let _old_hello = old.settle(&raw::hello(2, 4)).await.unwrap();
     let mut old_stream = old.control(&raw::beat(1)).await.unwrap();
-    assert_eq!(node_1.hear().await.1, Message::Beat { number: 1 });
+    assert_eq!(node_1.receive().await.1, Message::Beat { number: 1 });
 
     let _new_hello = new.settle(&raw::hello(2, 5)).await.unwrap();
     let _new_stream = new.control(&raw::beat(2)).await.unwrap();
-    assert_eq!(node_1.hear().await.1, Message::Beat { number: 2 });
+    assert_eq!(node_1.receive().await.1, Message::Beat { number: 2 });
     let _ = old_stream.write_all(&raw::beat(3)).await;
     old.connection.closed().await;
 
@@ -442,7 +442,7 @@ async fn frames_of_an_earlier_run_are_dropped() {
 /// The node's machine was rolled back. After a few more starts, the boot number would no longer
 /// reveal the rollback.
 #[tokio::test]
-async fn a_node_on_an_old_copy_of_its_disk_is_told_so() {
+async fn a_node_on_an_old_copy_of_its_disk_is_rejected_with_the_reason() {
     let ca = authority();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
@@ -512,10 +512,10 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
     second_connection.connection.closed().await;
 
     for number in 0..100 {
-        node_2.say(1, Message::Beat { number });
-        assert_eq!(node_1.hear().await.1, Message::Beat { number });
-        node_1.say(2, Message::Beat { number });
-        assert_eq!(node_2.hear().await.1, Message::Beat { number });
+        node_2.send(1, Message::Beat { number });
+        assert_eq!(node_1.receive().await.1, Message::Beat { number });
+        node_1.send(2, Message::Beat { number });
+        assert_eq!(node_2.receive().await.1, Message::Beat { number });
     }
     assert!(
         node_1.lost.try_recv().is_err(),
@@ -554,7 +554,7 @@ async fn a_client_cannot_change_links() {
     node_1.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
     let error = client
-        .link(NodeId(1), "isolate", PATIENCE)
+        .link(NodeId(1), "isolate", WAIT_LIMIT)
         .await
         .unwrap_err();
     assert!(error.to_string().contains("operator"), "{error}");

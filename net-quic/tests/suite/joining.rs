@@ -2,7 +2,7 @@
 //! lost disk.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, PATIENCE, in_virtual_time, made, until};
+use crate::cluster::{Everything, WAIT_LIMIT, in_virtual_time, retry_change, until};
 use consensus_core::{
     NodeId, platform,
     runtime::{ManageError, Management as _},
@@ -60,7 +60,7 @@ fn a_node_joins_though_the_state_takes_longer_to_arrive_than_a_step_may() {
             bootstrap(&cluster, 2).await,
             bootstrap(&cluster, 3).await,
         ];
-        let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+        let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         for number in 0..64 {
             session.call(vec![number; 64 << 10]).await.unwrap();
         }
@@ -97,16 +97,16 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     let addresses = [vec![cluster.address(NodeId(1))], free_addresses(2)].concat();
     let join = |id| {
         let (machine, address) = (Everything::default(), addresses[usize::from(id) - 1]);
-        cluster.join::<Raft, _>(NodeId(id), address, machine, PATIENCE)
+        cluster.join::<Raft, _>(NodeId(id), address, machine, WAIT_LIMIT)
     };
     let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
     let node_1 = node_1.await.unwrap();
     let node_2 = join(2).await.unwrap();
     let operator = cluster.operator().unwrap();
-    made(|remaining| operator.remove(NodeId(1), remaining)).await;
+    retry_change(|remaining| operator.remove(NodeId(1), remaining)).await;
     stop(node_1).await;
 
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+    let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     session.call("first").await.unwrap();
     let node_3 = join(3).await.unwrap();
     assert!(node_3.group().unwrap().is_voter(NodeId(3)));
@@ -119,7 +119,7 @@ async fn a_cluster_is_reachable_after_all_initial_members_were_replaced() {
     }
     let cluster = ClusterDir::open_or_create(&clients, &addresses[..1]).unwrap();
     let cluster = cluster.with_contacts([(NodeId(2), addresses[1])]);
-    let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+    let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
     session.call("second").await.unwrap();
     drop((node_2, node_3));
 }
@@ -135,7 +135,7 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
         let node_1 = node_1.await.unwrap();
         let node_2 = NodeId(2);
         let join =
-            |address| cluster.join::<Raft, _>(node_2, address, Everything::default(), PATIENCE);
+            |address| cluster.join::<Raft, _>(node_2, address, Everything::default(), WAIT_LIMIT);
         let recorded_address = || address_of(node_1.group().unwrap().member(node_2).unwrap());
         stop(join(addresses[1]).await.unwrap()).await;
         assert_eq!(recorded_address(), Some(addresses[1]));
@@ -172,7 +172,7 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
             let started = cluster.start::<Raft, _>(NodeId(id), Everything::default());
             initial_members.push(started.await.unwrap());
         }
-        let mut session = cluster.client().unwrap().session(PATIENCE).await.unwrap();
+        let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("first").await.unwrap();
 
         // The certificate was written, but its key was not.
@@ -184,11 +184,11 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
         let join = |node, address: SocketAddr, timeout| {
             cluster.join::<Raft, _>(node, address, Everything::default(), timeout)
         };
-        stop(join(four, address, PATIENCE).await.unwrap()).await;
+        stop(join(four, address, WAIT_LIMIT).await.unwrap()).await;
 
         // The group added the node, but the `.joined` file was not written.
         fs::remove_file(dir.join("node-4.joined")).unwrap();
-        let running = join(four, address, PATIENCE).await.unwrap();
+        let running = join(four, address, WAIT_LIMIT).await.unwrap();
         assert!(running.group().unwrap().is_voter(four));
         stop(running).await;
 
@@ -218,13 +218,13 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
 
         // A node with a new ID replaces one whose disk is lost, even an initial member.
         let operator = cluster.operator().unwrap();
-        made(|remaining| operator.remove(four, remaining)).await;
+        retry_change(|remaining| operator.remove(four, remaining)).await;
         let two = initial_members.remove(1);
         let old_address = two.address();
         stop(two).await;
         fs::remove_dir_all(cluster.data(NodeId(2))).unwrap();
-        made(|remaining| operator.remove(NodeId(2), remaining)).await;
-        let five = join(NodeId(5), old_address, PATIENCE).await.unwrap();
+        retry_change(|remaining| operator.remove(NodeId(2), remaining)).await;
+        let five = join(NodeId(5), old_address, WAIT_LIMIT).await.unwrap();
         stop(initial_members.remove(1)).await;
         session.call("second").await.unwrap();
         assert!(five.group().unwrap().is_voter(NodeId(5)));
@@ -242,7 +242,7 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
         node_1,
         cluster.address(NodeId(1)),
         Everything::default(),
-        PATIENCE,
+        WAIT_LIMIT,
     );
     let rejected = joined.await;
     assert!(
@@ -254,7 +254,7 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
 
 /// The node's certificate is missing too, but issuing a certificate would not help.
 #[tokio::test]
-async fn a_node_that_is_started_before_it_has_joined_is_told_to_join() {
+async fn starting_a_node_before_it_has_joined_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
     let started = cluster.start::<Raft, _>(NodeId(2), Everything::default());
     let rejected = started.await.unwrap_err();
@@ -273,7 +273,7 @@ async fn a_node_joins_only_where_others_reach_it() {
     let before = files();
     for (node, address) in [(2, "0.0.0.0:7000"), (3, "[::]:7000"), (4, "127.0.0.1:0")] {
         let (node, address) = (NodeId(node), address.parse().unwrap());
-        let joined = cluster.join::<Raft, _>(node, address, Everything::default(), PATIENCE);
+        let joined = cluster.join::<Raft, _>(node, address, Everything::default(), WAIT_LIMIT);
         let rejected = joined.await;
         assert!(
             matches!(rejected, Err(JoinError::Address { .. })),
@@ -293,7 +293,7 @@ fn a_member_whose_disk_is_not_mounted_yet_stays_one() {
         let node_1 = cluster.start::<Raft, _>(NodeId(1), Everything::default());
         let node_1 = node_1.await.unwrap();
         let node_2 = NodeId(2);
-        let join = || cluster.join::<Raft, _>(node_2, address, Everything::default(), PATIENCE);
+        let join = || cluster.join::<Raft, _>(node_2, address, Everything::default(), WAIT_LIMIT);
         stop(join().await.unwrap()).await;
 
         let (data, disk) = (cluster.data(node_2), dir.join("disk"));

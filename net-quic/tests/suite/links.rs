@@ -47,7 +47,7 @@ async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
         }
     }
     for expected in 0..200 {
-        let (_, message) = node_2.hear().await;
+        let (_, message) = node_2.receive().await;
         assert!(matches!(message, Message::Entry { number, .. } if number == expected));
     }
 }
@@ -63,8 +63,8 @@ async fn a_delay_is_at_least_the_configured_one() {
     link.command("delay 2 30ms").unwrap();
     for number in 0..3 {
         let started_at = Instant::now();
-        node_1.say(2, Message::Beat { number });
-        node_2.hear().await;
+        node_1.send(2, Message::Beat { number });
+        node_2.receive().await;
         assert!(started_at.elapsed() >= Duration::from_millis(30));
     }
 }
@@ -96,14 +96,14 @@ async fn cut_and_healed(ca: &ClusterCa, command: &str) {
     link.command(command).unwrap();
     assert_eq!(node_1.loses().await, NodeId(2), "{command}");
     until("node 2 notices", || node_2.endpoint.connected().is_empty()).await;
-    node_2.say(1, Message::Beat { number: 1 });
+    node_2.send(1, Message::Beat { number: 1 });
     assert!(node_2.count(Counter::DroppedUnreachable) >= 1);
     link.command("heal").unwrap();
     node_1.connected_to(2).await;
     node_2.connected_to(1).await;
-    node_2.say(1, Message::Beat { number: 2 });
+    node_2.send(1, Message::Beat { number: 2 });
     assert_eq!(
-        node_1.hear().await.1,
+        node_1.receive().await.1,
         Message::Beat { number: 2 },
         "{command}"
     );
@@ -144,7 +144,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
     node_1.connected_to(2).await;
     let payload = Bytes::from(vec![1; 64 << 10]);
     for number in 0..200 {
-        node_1.say(
+        node_1.send(
             2,
             Message::Entry {
                 number,
@@ -159,7 +159,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
         node_1.endpoint.stats()
     );
     for number in 0..10 {
-        node_1.say(2, Message::Beat { number });
+        node_1.send(2, Message::Beat { number });
     }
     until("the beats have passed", || beats.load(SeqCst) == 10).await;
 }
@@ -189,7 +189,7 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
         }
         node_1.peers.flush();
         assert_eq!(node_1.count(Counter::DroppedFull), 0);
-        let (_, first) = node_2.hear().await;
+        let (_, first) = node_2.receive().await;
         assert!(matches!(first, Message::Entry { number: 0, .. }));
     }
 }
@@ -250,7 +250,7 @@ async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_who
             // The first message blocks the reader, and the second exceeds the stream's window.
             for payload in [Bytes::new(), vec![1; 256 << 10].into()] {
                 let number = connections;
-                node_1.say(2, Message::Entry { number, payload });
+                node_1.send(2, Message::Entry { number, payload });
             }
         }
         long.load(SeqCst) > 0
@@ -273,12 +273,12 @@ async fn a_newer_node_sends_an_older_one_only_messages_of_its_version() {
     introduce(&[&new, &newer, &old]);
     new.connected_to(2).await;
     new.connected_to(3).await;
-    new.say(3, Message::Novelty { number: 1 });
-    new.say(3, Message::Beat { number: 2 });
-    assert_eq!(old.hear().await.1, Message::Beat { number: 2 });
+    new.send(3, Message::Novelty { number: 1 });
+    new.send(3, Message::Beat { number: 2 });
+    assert_eq!(old.receive().await.1, Message::Beat { number: 2 });
     assert_eq!(new.count(Counter::DroppedTooNew), 1);
-    new.say(2, Message::Novelty { number: 3 });
-    assert_eq!(newer.hear().await.1, Message::Novelty { number: 3 });
+    new.send(2, Message::Novelty { number: 3 });
+    assert_eq!(newer.receive().await.1, Message::Novelty { number: 3 });
 }
 
 #[tokio::test]
@@ -289,14 +289,14 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), start(settings));
     introduce(&[&node_1, &node_2]);
     node_1.connected_to(2).await;
-    node_1.say(
+    node_1.send(
         2,
         Message::Entry {
             number: 1,
             payload: vec![0; 1001].into(),
         },
     );
-    node_1.say(
+    node_1.send(
         2,
         Message::Entry {
             number: 2,
@@ -304,7 +304,7 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
         },
     );
     assert!(matches!(
-        node_2.hear().await.1,
+        node_2.receive().await.1,
         Message::Entry { number: 2, .. }
     ));
     assert_eq!(node_1.count(Counter::DroppedOversize), 1);
@@ -333,7 +333,7 @@ fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
             mebibytes += 1;
             assert!(mebibytes < 24, "a stalled peer takes unbounded memory");
             let payload = vec![1; 1 << 20].into();
-            sender.say(
+            sender.send(
                 2,
                 Message::Entry {
                     number: mebibytes,

@@ -1,7 +1,7 @@
 //! The membership that a running node reports.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, PATIENCE};
+use crate::cluster::{Everything, WAIT_LIMIT};
 use consensus_core::NodeId;
 use net_quic::{processes::free_addresses, testing::TestCluster};
 use raft::Raft;
@@ -13,7 +13,7 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| Everything::default()).await;
     let mut changes = cluster.node(node_1).group_changes();
     let (dir, address) = (cluster.dir().clone(), free_addresses(1)[0]);
-    let joining = dir.join::<Raft, _>(node_4, address, Everything::default(), PATIENCE);
+    let joining = dir.join::<Raft, _>(node_4, address, Everything::default(), WAIT_LIMIT);
     let _joined = joining.await.unwrap();
     let votes = async {
         loop {
@@ -24,9 +24,11 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
             changes.changed().await.unwrap();
         }
     };
-    timeout(PATIENCE, votes).await.expect("it hears of node 4");
+    timeout(WAIT_LIMIT, votes)
+        .await
+        .expect("it hears of node 4");
 
     cluster.stop(node_1).await;
     let closed = async { while changes.changed().await.is_ok() {} };
-    timeout(PATIENCE, closed).await.expect("it has ended");
+    timeout(WAIT_LIMIT, closed).await.expect("it has ended");
 }

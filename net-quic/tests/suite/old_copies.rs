@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cluster::{PATIENCE, in_virtual_time, made, until},
+    cluster::{WAIT_LIMIT, in_virtual_time, retry_change, until},
     groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session},
 };
 use consensus_core::{
@@ -86,7 +86,7 @@ impl Nodes {
     /// Commits a command, and waits until all running nodes have applied it.
     async fn write(&self) {
         let client = self.dir.client().unwrap();
-        add(&mut client.session(PATIENCE).await.unwrap(), 1).await;
+        add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
         let applied = || self.running.values().map(|node| node.progress().applied);
         until("all have applied it", || applied().min() == applied().max()).await;
     }
@@ -100,7 +100,7 @@ impl Nodes {
     /// Checks that a node on `copy` stops and stays stopped. Returns the evidence.
     async fn evidence_against(&self, copy: &Path) -> String {
         let mut node = self.start_copy(copy).await.unwrap();
-        let error = timeout(PATIENCE, node.wait()).await.unwrap().unwrap_err();
+        let error = timeout(WAIT_LIMIT, node.wait()).await.unwrap().unwrap_err();
         assert!(node.readiness().is_err());
         let restart = self.start_copy(copy).await.unwrap_err();
         for later_error in [restart, node::check_not_old_copy(copy).unwrap_err()] {
@@ -272,8 +272,8 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
         let disk = hosts.replicas[&(3, 7)].disk();
         let member = member(NodeId(3), disk, hosts.addresses[&NodeId(3)]);
         let group = hosts.client(Role::Operator).group(removed);
-        made(|remaining| group.readmit(member.clone(), remaining)).await;
-        made(|remaining| group.promote(NodeId(3), remaining)).await;
+        retry_change(|remaining| group.readmit(member.clone(), remaining)).await;
+        retry_change(|remaining| group.promote(NodeId(3), remaining)).await;
         hosts.stop(3).await;
         hosts.start_host(3).await;
         hosts.try_start(3, joining()).await.unwrap();

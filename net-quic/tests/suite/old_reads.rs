@@ -1,7 +1,7 @@
 //! Local reads of a node's state.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, PATIENCE, until};
+use crate::cluster::{Everything, WAIT_LIMIT, until};
 use consensus_core::{NodeId, runtime::Shared};
 use net_quic::testing::TestCluster;
 use raft::Raft;
@@ -9,19 +9,19 @@ use std::sync::mpsc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_state_of_a_node_can_be_read_when_the_others_are_gone() {
-    let (made, states) = mpsc::channel();
+    let (states_tx, states) = mpsc::channel();
     let mut cluster = TestCluster::<Raft, _>::start(3, move |_, _| {
         let state = Shared::new(Everything::default());
-        made.send(state.clone()).unwrap();
+        states_tx.send(state.clone()).unwrap();
         state
     })
     .await;
     let first = states.recv().unwrap();
     let client = cluster.dir().client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     session.call("kept").await.unwrap();
-    let has_it = || first.read_stale(|all| !all.0.is_empty());
-    until("node 1 has the command", has_it).await;
+    let has_applied = || first.read_stale(|all| !all.0.is_empty());
+    until("node 1 has the command", has_applied).await;
 
     cluster.stop(NodeId(2)).await;
     cluster.stop(NodeId(3)).await;

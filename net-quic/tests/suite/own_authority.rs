@@ -2,7 +2,7 @@
 //! docs/operating/external-ca.md.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Everything, PATIENCE};
+use crate::cluster::{Everything, WAIT_LIMIT};
 use consensus_core::NodeId;
 use net_quic::{Role, testing::TestDir};
 use raft::Raft;
@@ -91,10 +91,10 @@ async fn a_cluster_runs_with_certificates_of_another_authority() {
         nodes.push(started.await.unwrap());
     }
     let client = cluster.client().unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     session.call("kept").await.unwrap();
     for node in &nodes {
-        let ready = timeout(PATIENCE, node.wait_until_ready()).await;
+        let ready = timeout(WAIT_LIMIT, node.wait_until_ready()).await;
         assert!(ready.unwrap().is_some());
     }
     for node in nodes {

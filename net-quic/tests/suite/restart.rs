@@ -1,7 +1,7 @@
 //! A node crashes without closing its connections, and restarts on the same port.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Message, PATIENCE, authority, config, introduce, node, start};
+use crate::cluster::{Message, WAIT_LIMIT, authority, config, introduce, node, start};
 use consensus_core::{NodeId, runtime::Transport};
 use net_quic::Role;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn a_peer_learns_of_a_restart_immediately() {
     let address = node_2.address;
 
     // Drop its tasks before it can close its connections.
-    runtime.shutdown_timeout(PATIENCE);
+    runtime.shutdown_timeout(WAIT_LIMIT);
     drop(node_2);
 
     let mut next = config(identity, 2, 2);
@@ -42,7 +42,7 @@ fn a_peer_learns_of_a_restart_immediately() {
     let mut node_2 = second_runtime.block_on(async { start(next) });
     observer.block_on(async {
         // A protocol sends heartbeats all the time, and the next one reaches the restarted node.
-        let detected = tokio::time::timeout(PATIENCE, async {
+        let detected = tokio::time::timeout(WAIT_LIMIT, async {
             while node_1.lost.try_recv().is_err() {
                 node_1.peers.send(NodeId(2), Message::Beat { number: 1 });
                 node_1.peers.flush();
@@ -54,9 +54,9 @@ fn a_peer_learns_of_a_restart_immediately() {
             "the old connection is still believed in"
         );
         node_1.connected_to(2).await;
-        node_1.say(2, Message::Beat { number: 2 });
+        node_1.send(2, Message::Beat { number: 2 });
         assert_eq!(
-            node_2.hear().await,
+            node_2.receive().await,
             (NodeId(1), Message::Beat { number: 2 })
         );
     });

@@ -3,11 +3,11 @@
 
 use crate::{
     cluster::{
-        Echo, Message, PATIENCE, authority, config, in_virtual_time, introduce, node,
+        Echo, Message, WAIT_LIMIT, authority, config, in_virtual_time, introduce, node,
         raw::{self, PEER},
         start, until,
     },
-    identity::{knock, node_identity},
+    identity::{dial_and_send, node_identity},
 };
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, platform::wall_clock, service::Answer};
@@ -79,7 +79,9 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
         let client = Client::connect(addresses, &short, Limits::default(), None).unwrap();
         let call = async || {
             let body = Bytes::from_static(b"body");
-            let response = client.call(ClientId(1), Sequence(1), body, PATIENCE).await;
+            let response = client
+                .call(ClientId(1), Sequence(1), body, WAIT_LIMIT)
+                .await;
             assert!(matches!(response, Ok(Answer::Done(_))), "{response:?}");
         };
         call().await;
@@ -130,10 +132,10 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         let (connections_before, since) = (node_1.count(Counter::PeersConnected), Instant::now());
         let mut number = 0;
         while node_1.count(Counter::PeersConnected) < connections_before + 2 {
-            assert!(since.elapsed() < PATIENCE, "it is never replaced");
+            assert!(since.elapsed() < WAIT_LIMIT, "it is never replaced");
             number += 1;
-            node_2.say(1, Message::Beat { number });
-            assert_eq!(node_1.hear().await.1, Message::Beat { number });
+            node_2.send(1, Message::Beat { number });
+            assert_eq!(node_1.receive().await.1, Message::Beat { number });
             // Leave CPU time to other tests.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -148,7 +150,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         "no lost peer is reported"
     );
     let identity = node_identity(&old, 3).trusting(vec![new.certificate().clone()]);
-    let _connection = knock(&node_1, &identity, PEER, &raw::hello(3, 1).frame()).await;
+    let _connection = dial_and_send(&node_1, &identity, PEER, &raw::hello(3, 1).frame()).await;
     until("the old certificate is rejected", || {
         node_1.count(Counter::HandshakeFailed) == 1
     })
@@ -169,10 +171,10 @@ async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
         let addresses = [(NodeId(3), impostor.address)].into();
         Client::connect(addresses, identity, Limits::default(), None).unwrap()
     });
-    reloaded.inspect(NodeId(3), PATIENCE).await.unwrap();
+    reloaded.inspect(NodeId(3), WAIT_LIMIT).await.unwrap();
     reloaded.reload(&with_lists).unwrap();
     for client in [reloaded, new] {
-        let rejected = client.inspect(NodeId(3), PATIENCE).await.unwrap_err();
+        let rejected = client.inspect(NodeId(3), WAIT_LIMIT).await.unwrap_err();
         assert!(rejected.to_string().contains("was revoked"), "{rejected}");
     }
 }
@@ -195,7 +197,7 @@ async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it
     .await;
     let addresses = [(NodeId(1), node_1.address)].into();
     let client = Client::connect(addresses, &client, Limits::default(), None).unwrap();
-    let rejected = client.inspect(NodeId(1), PATIENCE).await.unwrap_err();
+    let rejected = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     assert!(rejected.to_string().contains("was revoked"), "{rejected}");
     assert_eq!(node_1.count(Counter::PeersConnected), 0);
     assert_eq!(node_1.count(Counter::ClientsConnected), 0);

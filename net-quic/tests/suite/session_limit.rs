@@ -1,7 +1,7 @@
 //! The same sessions expire on every node, whatever `sessions_max` each is given later.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{PATIENCE, in_virtual_time, until};
+use crate::cluster::{WAIT_LIMIT, in_virtual_time, until};
 use bytes::Bytes;
 use consensus_core::{Index, NodeId, StateMachine, fault::Fault, service::replicated_log::Limits};
 use net_quic::{
@@ -72,14 +72,14 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         let client = cluster.client().unwrap();
         let mut sessions = Vec::new();
         for _ in 0..3 {
-            sessions.push(client.session(PATIENCE).await.unwrap());
+            sessions.push(client.session(WAIT_LIMIT).await.unwrap());
         }
         sessions[2].call("first").await.unwrap();
         let expired = sessions[0].call("late").await;
         assert!(expired.is_err(), "{expired:?}");
 
         // The programs now configure another limit.
-        let newcomer = join(PATIENCE).await.unwrap();
+        let newcomer = join(WAIT_LIMIT).await.unwrap();
         let last = initial_member.progress().applied;
         until("the new node has it all", || {
             newcomer.progress().applied >= last
@@ -190,7 +190,7 @@ fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
             nodes.push(started.await.unwrap());
         }
         // Elections take many round trips.
-        let elected = tokio::time::timeout(4 * PATIENCE, async {
+        let elected = tokio::time::timeout(4 * WAIT_LIMIT, async {
             while !nodes.iter().all(|node| node.progress().is_ready()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

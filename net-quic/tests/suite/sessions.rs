@@ -2,7 +2,7 @@
 //! reported.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Node, PATIENCE, authority, client, in_virtual_time, node};
+use crate::cluster::{Echo, Node, WAIT_LIMIT, authority, client, in_virtual_time, node};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, Sequence,
@@ -36,13 +36,13 @@ fn echo(sequence: u64, body: &str) -> Bytes {
 #[tokio::test]
 async fn a_call_that_was_dropped_before_it_ran_is_the_one_that_is_repeated() {
     let (_node_1, client) = serving(Echo);
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("one").await.unwrap(), echo(1, "one"));
     drop(session.call("two"));
     assert_eq!(session.repeat("two").await.unwrap(), echo(2, "two"));
     assert_eq!(session.repeat("two").await.unwrap(), echo(2, "two"));
 
-    let sessions = client.session_pool(PATIENCE);
+    let sessions = client.session_pool(WAIT_LIMIT);
     assert_eq!(sessions.call("one").await.unwrap(), echo(1, "one"));
     let mut session = sessions.session().await.unwrap();
     drop(session.call("two"));
@@ -68,7 +68,7 @@ fn a_call_that_takes_longer_than_an_attempt_completes() {
             }
         }
         let (_node_1, client) = serving(Slow);
-        let options = SessionOptions::new(PATIENCE).with_attempt(ATTEMPT);
+        let options = SessionOptions::new(WAIT_LIMIT).with_attempt(ATTEMPT);
         let mut session = client.session_with(options).await.unwrap();
         session.call("a long command").await.unwrap();
     });
@@ -112,14 +112,14 @@ fn a_rejection_after_an_attempt_of_unknown_outcome_does_not_rule_out_execution()
             }
         }
         let (_node_1, client) = serving(Changed::default());
-        let mut session = client.session(PATIENCE).await.unwrap();
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
         // Enough for the second attempt.
         session.patience = Duration::from_secs(2);
         let result = session.call("a long command").await;
         let expired = Refusal::SessionExpired;
         let may_be_done = matches!(&result, Err(SessionError::Refused(why)) if *why == expired);
         assert!(may_be_done, "{result:?}");
-        session.patience = PATIENCE;
+        session.patience = WAIT_LIMIT;
         let rejected = session.call("another").await;
         let is_rejected = matches!(rejected, Err(SessionError::Refused(Refusal::TooLarge)));
         assert!(is_rejected, "{rejected:?}");

@@ -2,7 +2,7 @@
 //! virtual.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Node, PATIENCE, authority, client, config, in_virtual_time, start};
+use crate::cluster::{Node, WAIT_LIMIT, authority, client, config, in_virtual_time, start};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
@@ -67,10 +67,10 @@ fn silence(link: &LinkControl) {
 fn at_a_silent_node_a_write_ends_as_unknown_and_a_read_is_resent() {
     in_virtual_time(async {
         let (nodes, links, client) = registers();
-        let mut session = client.session(PATIENCE).await.unwrap();
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
         silence(&links[0]);
         let started_at = Instant::now();
-        let (write, read) = tokio::join!(session.call("put"), client.read("get", PATIENCE));
+        let (write, read) = tokio::join!(session.call("put"), client.read("get", WAIT_LIMIT));
         assert!(started_at.elapsed() < ms(350), "{:?}", started_at.elapsed());
         assert!(matches!(write, Err(SessionError::Unknown)), "{write:?}");
         assert_eq!(read.unwrap()[..], [2]);
@@ -85,7 +85,7 @@ fn a_node_that_is_too_busy_to_read_requests_is_not_left() {
         let (_nodes, _, client) = registers();
         let body = Bytes::from(b"slow".repeat(8 << 10));
         let calls =
-            (1..=4).map(|id| client.call(ClientId(id), Sequence(1), body.clone(), PATIENCE));
+            (1..=4).map(|id| client.call(ClientId(id), Sequence(1), body.clone(), WAIT_LIMIT));
         for response in join_all(calls).await {
             assert_eq!(response, Ok(Answer::Done(vec![1].into())));
         }
@@ -96,8 +96,8 @@ fn a_node_that_is_too_busy_to_read_requests_is_not_left() {
 fn a_write_outlasts_a_failure_of_the_clients_own_network() {
     in_virtual_time(async {
         let (_nodes, links, client) = registers();
-        let mut session = client.session(PATIENCE).await.unwrap();
-        client.inspect(NodeId(2), PATIENCE).await.unwrap();
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
+        client.inspect(NodeId(2), WAIT_LIMIT).await.unwrap();
         links.iter().for_each(silence);
         let repair = async {
             sleep(ms(1_000)).await;
@@ -113,10 +113,10 @@ fn queries_stay_at_the_nearest_node_when_it_redirects_commands() {
     in_virtual_time(async {
         let (nodes, _, client) = registers();
         let client = client.near(NodeId(2));
-        let mut session = client.session(PATIENCE).await.unwrap();
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
         for _ in 0..20 {
             assert_eq!(session.call("only at node 1").await.unwrap()[..], [1]);
-            assert_eq!(client.read("get", PATIENCE).await.unwrap()[..], [2]);
+            assert_eq!(client.read("get", WAIT_LIMIT).await.unwrap()[..], [2]);
             sleep(ms(250)).await;
         }
         // The session, two redirects and the queries.
@@ -129,7 +129,7 @@ fn a_client_returns_to_its_nearest_node_and_loses_no_write_by_trying() {
     in_virtual_time(async {
         let (_nodes, links, client) = registers();
         let client = client.near(NodeId(2));
-        let mut session = client.session(PATIENCE).await.unwrap();
+        let mut session = client.session(WAIT_LIMIT).await.unwrap();
         silence(&links[1]);
         assert!(session.call("put").await.is_err());
         // Longer than the idle timeout.
@@ -156,7 +156,7 @@ fn delay_after_election<A: LogProtocol>(round_trip: Duration, timeout: Duration)
     Simulation::new(1).check(async move |world| {
         delay(&world, round_trip / 2);
         let cluster = TestCluster::start::<A, _>(&world, 3, |_, _| KeyValue::default());
-        let mut session = cluster.client().session(PATIENCE).await.unwrap();
+        let mut session = cluster.client().session(WAIT_LIMIT).await.unwrap();
         session.call(kv::put(b"key", b"before")).await.unwrap();
         session.patience = timeout;
         world.crash(cluster.leader().await).await;

@@ -134,7 +134,7 @@ fn a_run_reports_why_it_cannot_continue() {
     let threaded = failure_of(async || tokio::task::spawn_blocking(|| Ok(())).await.unwrap());
     assert!(matches!(threaded, Failure::Thread(MACHINE)), "{threaded}");
 
-    let spinning = failure_of(async || {
+    let spin_failure = failure_of(async || {
         let spin = async {
             loop {
                 tokio::task::coop::consume_budget().await;
@@ -143,7 +143,10 @@ fn a_run_reports_why_it_cannot_continue() {
         };
         tokio::spawn(spin).await.unwrap()
     });
-    assert!(matches!(spinning, Failure::Livelock(MACHINE)), "{spinning}");
+    assert!(
+        matches!(spin_failure, Failure::Livelock(MACHINE)),
+        "{spin_failure}"
+    );
 
     let waiting = failure_of(async || pending().await);
     assert!(matches!(waiting, Failure::TimeLimit(_)), "{waiting}");

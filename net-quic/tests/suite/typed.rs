@@ -1,7 +1,7 @@
 //! The typed client, and log indexes in a typed application.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_LIMIT;
 use consensus_core::{
     Index, NodeId,
     typed::{Application, IndexedApplication, Typed, TypedError},
@@ -41,7 +41,7 @@ impl IndexedApplication for Journal {
 #[tokio::test]
 async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
     let mut cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Journal::default())).await;
-    let journal = cluster.dir().client().unwrap().typed::<Journal>(PATIENCE);
+    let journal = cluster.dir().client().unwrap().typed::<Journal>(WAIT_LIMIT);
     let mut calls = JoinSet::new();
     for _ in 0..8 {
         let journal = journal.clone();
@@ -62,7 +62,7 @@ async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
 async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
     let cluster = TestCluster::<Raft, _>::start(1, |_, _| Typed(Journal::default())).await;
     let client = cluster.dir().client().unwrap();
-    let journal = client.typed::<Journal>(PATIENCE);
+    let journal = client.typed::<Journal>(WAIT_LIMIT);
     let mut session = journal.session().await.unwrap();
     let is_nothing_to_repeat = |result| matches!(result, Err(TypedCallError::NothingToRepeat));
     assert!(is_nothing_to_repeat(session.repeat().await));
@@ -91,7 +91,7 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
             true
         }
     }
-    let mismatched = client.typed::<Mismatched>(PATIENCE);
+    let mismatched = client.typed::<Mismatched>(WAIT_LIMIT);
     let error = mismatched.call(&"Truncate".into()).await.unwrap_err();
     let is_rejected = matches!(error, TypedCallError::Encoding(TypedError::Refused(_)));
     assert!(is_rejected, "{error}");

@@ -55,7 +55,7 @@ struct Property {
     source: &'static str,
 }
 
-fn known<A: Shown>() -> Result<Known, String> {
+fn describe_algorithm<A: Shown>() -> Result<Known, String> {
     let bugs = A::bugs().into_iter().filter_map(|name| {
         let (text, source) = planted::bug(A::NAME, &name)?;
         Some(Bug { name, text, source })
@@ -82,12 +82,12 @@ fn json(value: &impl Serialize) -> Result<String, String> {
 }
 
 /// Calls a function with the run of this name.
-fn with<T>(name: &str, what: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T, String> {
+fn with<T>(name: &str, action: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T, String> {
     RUNS.with_borrow_mut(|runs| {
         let run = runs
             .get_mut(name)
             .ok_or_else(|| format!("there is no run `{name}`"))?;
-        Ok(what(run))
+        Ok(action(run))
     })
 }
 
@@ -106,29 +106,31 @@ fn execute(question: &str) -> Result<String, String> {
     let words: Vec<&str> = head.split_whitespace().collect();
     match words.as_slice() {
         ["known"] => {
-            let all = ALGORITHMS.iter().map(|name| on!(*name, known()));
+            let all = ALGORITHMS
+                .iter()
+                .map(|name| on!(*name, describe_algorithm()));
             json(&all.collect::<Result<Vec<_>, _>>()?)
         }
         ["open", run, algorithm] => {
             let live = on!(*algorithm, open(body))?;
             RUNS.with_borrow_mut(|runs| runs.insert((*run).to_owned(), live));
-            json(&with(run, |run| run.news())?)
+            json(&with(run, |run| run.take_updates())?)
         }
         ["play", run] => json(&with(run, |run| {
             body.lines().for_each(|line| run.play(line));
-            run.news()
+            run.take_updates()
         })?),
         ["pass", run, millis] => {
             let span = span(millis)?;
             json(&with(run, |run| {
                 run.pass(span);
-                run.news()
+                run.take_updates()
             })?)
         }
         ["script", run] => json(&with(run, |run| run.script())?),
         ["until", run, millis] => {
-            let moment = span(millis)?;
-            json(&with(run, |run| run.until(moment))?)
+            let time = span(millis)?;
+            json(&with(run, |run| run.until(time))?)
         }
         ["transcript", run] => json(&with(run, |run| run.transcript())?),
         ["hunt", algorithm, words @ ..] => {
@@ -137,7 +139,7 @@ fn execute(question: &str) -> Result<String, String> {
         }
         ["seed", algorithm, words @ ..] => {
             let seed = Seed::read(words)?;
-            json(&on!(*algorithm, shot(&seed))?)
+            json(&on!(*algorithm, replay_seed(&seed))?)
         }
         _ => Err(format!("`{head}` is not a command")),
     }
@@ -147,7 +149,7 @@ fn hunt<A: Shown>(seed: &Seed) -> Result<hunt::Hunted, String> {
     hunt::hunt::<A>(seed)
 }
 
-fn shot<A: Shown>(seed: &Seed) -> Result<hunt::Shot, String> {
+fn replay_seed<A: Shown>(seed: &Seed) -> Result<hunt::Shot, String> {
     hunt::show::<A>(seed)
 }
 

@@ -1,7 +1,7 @@
 //! Searches simulator seeds for failures, minimises them, and prepares them for display.
 
 use crate::{
-    live::{Change, Looks, watcher},
+    live::{Change, ViewRecorder, watcher},
     shown::Shown,
     view::{Event, millis},
 };
@@ -55,30 +55,30 @@ impl Seed {
     }
 
     fn words(&self) -> String {
-        let usual = Settings::default();
-        let mut words = format!("seed={}", self.number);
+        let defaults = Settings::default();
+        let mut args = format!("seed={}", self.number);
         if let Some(nodes) = self.settings.nodes {
-            words += &format!(" nodes={nodes}");
+            args += &format!(" nodes={nodes}");
         }
-        if self.settings.operations != usual.operations {
-            words += &format!(" operations={}", self.settings.operations);
+        if self.settings.operations != defaults.operations {
+            args += &format!(" operations={}", self.settings.operations);
         }
-        if self.settings.faults != usual.faults {
+        if self.settings.faults != defaults.faults {
             let faults: Vec<_> = self.settings.faults.iter().map(|f| f.word()).collect();
             let faults = if faults.is_empty() {
                 vec!["none"]
             } else {
                 faults
             };
-            words += &format!(" faults={}", faults.join(","));
+            args += &format!(" faults={}", faults.join(","));
         }
         if let Some(bug) = &self.bug {
-            words += &format!(" planted={bug}");
+            args += &format!(" planted={bug}");
         }
-        words
+        args
     }
 
-    fn run<A: Shown>(&self, looks: Option<&Rc<RefCell<Looks>>>) -> Outcome {
+    fn run<A: Shown>(&self, node_views: Option<&Rc<RefCell<ViewRecorder>>>) -> Outcome {
         let plant = |options: &mut A::Options| {
             if let Some(bug) = &self.bug {
                 // The name has already been validated.
@@ -86,7 +86,7 @@ impl Seed {
             }
         };
         let mut options = RunOptions::<A>::new(&self.settings).with_adjustment(plant);
-        if let Some(mut watch) = looks.map(watcher::<A>) {
+        if let Some(mut watch) = node_views.map(watcher::<A>) {
             options = options.with_watch(move |_, world, node| watch(world, node));
         }
         simulate(self.number, options).outcome
@@ -121,14 +121,14 @@ pub(crate) fn hunt<A: Shown>(seed: &Seed) -> Result<Hunted, String> {
             detail: String::new(),
         });
     };
-    let again = |settings: &Settings| {
+    let rerun = |settings: &Settings| {
         let smaller = Seed {
             settings: settings.clone(),
             ..seed.clone()
         };
         smaller.run::<A>(None)
     };
-    let minimal = minimise(&seed.settings, &again);
+    let minimal = minimise(&seed.settings, &rerun);
     let small = minimal.map_or_else(|| seed.settings.clone(), |minimal| minimal.settings);
     let small = Seed {
         settings: Settings {
@@ -169,7 +169,7 @@ pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<Shot, String> {
     if let Some(bug) = &seed.bug {
         A::plant(&mut A::Options::default(), bug)?;
     }
-    let looks = Rc::default();
+    let node_views = Rc::default();
     let traced = Seed {
         settings: Settings {
             trace: true,
@@ -177,7 +177,7 @@ pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<Shot, String> {
         },
         ..seed.clone()
     };
-    let outcome = traced.run::<A>(Some(&looks));
+    let outcome = traced.run::<A>(Some(&node_views));
     let skipped = outcome.trace.len().saturating_sub(EVENTS);
     let expected = outcome.expected.is_some();
     let violation = outcome.violation.or(outcome.expected);
@@ -187,7 +187,7 @@ pub(crate) fn show<A: Shown>(seed: &Seed) -> Result<Shot, String> {
         nodes: outcome.nodes as u16,
         skipped,
         events: outcome.trace[skipped..].iter().map(Event::of).collect(),
-        changes: std::mem::take(&mut looks.borrow_mut().changes),
+        changes: std::mem::take(&mut node_views.borrow_mut().changes),
         words: seed.words(),
         drawn: outcome.drawn,
         operations: outcome.operations,

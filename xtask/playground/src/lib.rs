@@ -42,9 +42,9 @@ pub extern "C" fn ask() -> usize {
         }));
     });
     let question = QUESTION.take();
-    let answer = command::answer(&String::from_utf8_lossy(&question));
-    let length = answer.len();
-    ANSWER.set(answer.into_bytes());
+    let response = command::answer(&String::from_utf8_lossy(&question));
+    let length = response.len();
+    ANSWER.set(response.into_bytes());
     length
 }
 
@@ -52,7 +52,7 @@ pub extern "C" fn ask() -> usize {
 #[allow(unsafe_code, reason = "the page calls it by its name")]
 #[unsafe(no_mangle)]
 pub extern "C" fn answer() -> *const u8 {
-    ANSWER.with_borrow(|answer| answer.as_ptr())
+    ANSWER.with_borrow(|response| response.as_ptr())
 }
 
 /// Copies the last panic's message to the response buffer, and returns its length.

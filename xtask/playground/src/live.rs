@@ -1,7 +1,7 @@
 //! A live run: the steps played so far, their output, and undo.
 
 use crate::{
-    shown::{Shown, Told},
+    shown::{ReportedState, Shown},
     view::{Cell, Event, View, millis},
 };
 use consensus_core::{
@@ -25,74 +25,79 @@ pub(crate) struct Change {
 
 /// Views of the nodes, recorded as they change.
 #[derive(Debug, Default)]
-pub(crate) struct Looks {
+pub(crate) struct ViewRecorder {
     last: Vec<View>,
-    told: Vec<Told>,
+    reported: Vec<ReportedState>,
     /// Events that have been processed.
     seen: usize,
     pub(crate) changes: Vec<Change>,
 }
 
-impl Looks {
-    fn hear(&mut self, event: &TraceEvent) {
-        let place = usize::from(event.node.0);
-        if self.told.len() <= place {
-            self.told.resize(place + 1, Told::default());
+impl ViewRecorder {
+    fn record_event(&mut self, event: &TraceEvent) {
+        let node_index = usize::from(event.node.0);
+        if self.reported.len() <= node_index {
+            self.reported
+                .resize(node_index + 1, ReportedState::default());
         }
-        let told = &mut self.told[place];
+        let node_events = &mut self.reported[node_index];
         match &event.what {
             What::Told(text) if text.starts_with("Chosen") => {
-                told.chosen.extend(field(&plain(text), "instance: "));
+                node_events.chosen.extend(field(&plain(text), "instance: "));
             }
             What::Told(text) if text.starts_with("Blocked") => {
-                told.blocked.extend(field(&plain(text), "transaction: "));
+                node_events
+                    .blocked
+                    .extend(field(&plain(text), "transaction: "));
             }
-            What::Crashed { .. } => *told = Told::default(),
+            What::Crashed { .. } => *node_events = ReportedState::default(),
             _ => {}
         }
     }
 
     /// The disk contents of a node that is down. The disk does not record which entries are
     /// decided, so they keep the state that the node last knew.
-    fn left<A: Shown>(&self, world: &World<A>, node: NodeId) -> Vec<Cell> {
+    fn disk_cells<A: Shown>(&self, world: &World<A>, node: NodeId) -> Vec<Cell> {
         let before = self.last.get(usize::from(node.0));
         let before = before.map_or(&[][..], |view| &view.cells);
-        let mut cells = A::cells(world, node, &Told::default(), Index(0));
+        let mut cells = A::cells(world, node, &ReportedState::default(), Index(0));
         for cell in &mut cells {
-            let is_it = |known: &&Cell| (&known.at, &known.text) == (&cell.at, &cell.text);
-            if let Some(known) = before.iter().find(is_it) {
-                cell.state = known.state;
+            let is_match =
+                |previous: &&Cell| (&previous.at, &previous.text) == (&cell.at, &cell.text);
+            if let Some(previous) = before.iter().find(is_match) {
+                cell.state = previous.state;
             }
         }
         cells
     }
 
-    fn look<A: Shown>(&mut self, world: &World<A>, node: NodeId) {
+    fn record_view<A: Shown>(&mut self, world: &World<A>, node: NodeId) {
         let trace = world.trace();
         for event in trace.get(self.seen..).unwrap_or_default() {
-            self.hear(event);
+            self.record_event(event);
         }
         self.seen = trace.len();
-        let place = usize::from(node.0);
-        if self.told.len() <= place {
-            self.told.resize(place + 1, Told::default());
+        let node_index = usize::from(node.0);
+        if self.reported.len() <= node_index {
+            self.reported
+                .resize(node_index + 1, ReportedState::default());
         }
         let protocol = world.protocol(node);
         let mut view = match protocol {
-            Some(protocol) => protocol.looks(world, node, &self.told[place]),
+            Some(protocol) => protocol.node_view(world, node, &self.reported[node_index]),
             None => View {
-                cells: self.left::<A>(world, node),
+                cells: self.disk_cells::<A>(world, node),
                 role: "down",
                 ..View::default()
             },
         };
         view.up = protocol.is_some();
         view.paused = view.up && !world.is_running(node);
-        if self.last.len() <= place {
-            self.last.resize(place + 1, View::default());
+        if self.last.len() <= node_index {
+            self.last.resize(node_index + 1, View::default());
         }
-        if self.last[place] != view {
-            self.last[place] = view.clone();
+        if self.last[node_index] != view {
+            self.last[node_index] = view.clone();
             self.changes.push(Change {
                 events: trace.len(),
                 node: node.0,
@@ -123,9 +128,9 @@ fn field(text: &str, name: &str) -> Option<String> {
 }
 
 /// A callback that records changes.
-pub(crate) fn watcher<A: Shown>(looks: &Rc<RefCell<Looks>>) -> Watch<A> {
-    let looks = Rc::clone(looks);
-    Box::new(move |world, node| looks.borrow_mut().look(world, node))
+pub(crate) fn watcher<A: Shown>(node_views: &Rc<RefCell<ViewRecorder>>) -> Watch<A> {
+    let node_views = Rc::clone(node_views);
+    Box::new(move |world, node| node_views.borrow_mut().record_view(world, node))
 }
 
 /// The updates since the page's last request.
@@ -171,11 +176,11 @@ pub(crate) trait Run {
     /// Advances simulated time.
     fn pass(&mut self, span: Duration);
     /// The updates since the last call.
-    fn news(&mut self) -> News;
+    fn take_updates(&mut self) -> News;
     /// The steps as a scenario file.
     fn script(&self) -> String;
     /// The steps up to a point in time.
-    fn until(&self, moment: Duration) -> String;
+    fn until(&self, time: Duration) -> String;
     /// The output that `cargo xtask scenario` prints for it.
     fn transcript(&self) -> String;
 }
@@ -183,19 +188,19 @@ pub(crate) trait Run {
 /// One line that was played.
 struct Line {
     text: String,
-    begun: u64,
+    started_at: u64,
     events: usize,
 }
 
 /// A run of one algorithm.
 pub(crate) struct Live<A: Shown> {
     session: Session<'static, A, A::Words>,
-    looks: Rc<RefCell<Looks>>,
+    recorder: Rc<RefCell<ViewRecorder>>,
     lines: Vec<Line>,
     /// The time elapsed so far in the last line, if that line advances time.
     passed: Option<Duration>,
     /// Events that the page has received.
-    told: usize,
+    events_sent: usize,
     failure: Option<Failure>,
 }
 
@@ -203,14 +208,14 @@ impl<A: Shown> Live<A> {
     /// Plays `script` to its end, or to its first failure.
     pub(crate) fn new(script: &str) -> Self {
         let mut session = Session::new(&A::set);
-        let looks = Rc::default();
-        session.watch(watcher(&looks));
+        let node_views = Rc::default();
+        session.watch(watcher(&node_views));
         let mut live = Self {
             session,
-            looks,
+            recorder: node_views,
             lines: Vec::new(),
             passed: None,
-            told: 0,
+            events_sent: 0,
             failure: None,
         };
         for line in consensus_core::sim::scenario::script(script).lines() {
@@ -225,8 +230,8 @@ impl<A: Shown> Live<A> {
             .map_or(0, |world| world.now().as_nanos())
     }
 
-    fn note(&mut self, played: Result<(), ScenarioError>) {
-        let Err(error) = played else { return };
+    fn note(&mut self, result: Result<(), ScenarioError>) {
+        let Err(error) = result else { return };
         let properties = <A::Invariants as consensus_core::Invariants<A>>::PROPERTIES;
         let starts = |property: &&&str| error.reason.starts_with(**property);
         let property = properties.iter().find(starts).copied();
@@ -242,7 +247,7 @@ impl<A: Shown> Live<A> {
     fn begin(&mut self, text: String) {
         self.lines.push(Line {
             text,
-            begun: self.now(),
+            started_at: self.now(),
             events: self.session.trace().len(),
         });
     }
@@ -255,8 +260,8 @@ impl<A: Shown> Run for Live<A> {
         }
         self.begin(line.trim().to_owned());
         self.passed = span(line);
-        let played = self.session.play(line);
-        self.note(played);
+        let result = self.session.play(line);
+        self.note(result);
     }
 
     fn pass(&mut self, span: Duration) {
@@ -271,14 +276,14 @@ impl<A: Shown> Run for Live<A> {
         if let Some(line) = self.lines.last_mut() {
             line.text = format!("pass {:?}", passed + span);
         }
-        let played = self.session.pass(span);
-        self.note(played);
+        let result = self.session.pass(span);
+        self.note(result);
     }
 
-    fn news(&mut self) -> News {
+    fn take_updates(&mut self) -> News {
         let trace = self.session.trace();
-        let events = trace[self.told..].iter().map(Event::of).collect();
-        let since = std::mem::replace(&mut self.told, trace.len());
+        let events = trace[self.events_sent..].iter().map(Event::of).collect();
+        let since = std::mem::replace(&mut self.events_sent, trace.len());
         let members = self
             .session
             .world()
@@ -292,9 +297,9 @@ impl<A: Shown> Run for Live<A> {
             nodes: members,
             since,
             events,
-            changes: std::mem::take(&mut self.looks.borrow_mut().changes),
+            changes: std::mem::take(&mut self.recorder.borrow_mut().changes),
             arrivals: arrivals
-                .map(|(id, at)| (id, at.map(|at| millis(at.as_nanos()))))
+                .map(|(id, time)| (id, time.map(|time| millis(time.as_nanos()))))
                 .collect(),
             cut: pairs.filter(is_cut).collect(),
             idle: self
@@ -302,7 +307,7 @@ impl<A: Shown> Run for Live<A> {
                 .idle()
                 .map(|idle| millis(idle.as_nanos() as u64)),
             lines: lines
-                .map(|line| (line.text.clone(), millis(line.begun), line.events))
+                .map(|line| (line.text.clone(), millis(line.started_at), line.events))
                 .collect(),
             failure: self.failure.clone(),
         }
@@ -321,29 +326,29 @@ impl<A: Shown> Run for Live<A> {
             let first = lines.iter().position(|line| !line.starts_with('#'));
             lines.insert(first.unwrap_or(lines.len()), algorithm);
         }
-        let ends = lines
+        let last_step = lines
             .iter()
             .rev()
             .find(|line| !line.is_empty() && !line.starts_with('#'));
         let alive = ["pass ", "until converged", "expect", "breaks"];
-        if !ends.is_some_and(|line| alive.iter().any(|end| line.starts_with(end))) {
+        if !last_step.is_some_and(|line| alive.iter().any(|end| line.starts_with(end))) {
             lines.push("pass 0ns".to_owned());
         }
         lines.join("\n") + "\n"
     }
 
-    fn until(&self, moment: Duration) -> String {
-        let moment = moment.as_nanos() as u64;
+    fn until(&self, time: Duration) -> String {
+        let time = time.as_nanos() as u64;
         let mut lines = Vec::new();
         for (index, line) in self.lines.iter().enumerate() {
-            if line.begun > moment {
+            if line.started_at > time {
                 break;
             }
             let has_failed = self.failure.is_some() && index + 1 == self.lines.len();
-            let left = Duration::from_nanos(moment - line.begun);
+            let remaining = Duration::from_nanos(time - line.started_at);
             match passes(&line.text) {
-                Some(span) if span > left => {
-                    lines.push(format!("pass {left:?}"));
+                Some(span) if span > remaining => {
+                    lines.push(format!("pass {remaining:?}"));
                     break;
                 }
                 // The step that broke a property is not repeated: nothing can follow it.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// State that a node has reported to its application, and that its protocol does not keep.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct ReportedState {
     /// Instances whose value the node knows as chosen.
     pub(crate) chosen: BTreeSet<String>,
     /// Blocked transactions, which still hold their locks.
@@ -37,10 +37,15 @@ pub(crate) trait Shown: Algorithm<Options: 'static> + 'static {
 
     /// The contents of a node's disk: its transactions, or its log, in which entries up to
     /// `decided` are decided.
-    fn cells(world: &World<Self>, node: NodeId, told: &Told, decided: Index) -> Vec<Cell>;
+    fn cells(
+        world: &World<Self>,
+        node: NodeId,
+        events: &ReportedState,
+        decided: Index,
+    ) -> Vec<Cell>;
 
     /// The view of a node that is up.
-    fn looks(&self, world: &World<Self>, node: NodeId, told: &Told) -> View;
+    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View;
 }
 
 macro_rules! bugs {
@@ -80,26 +85,26 @@ struct Log(BTreeMap<Index, Cell>);
 impl Log {
     fn put(&mut self, run: &Run, epoch: &str, durable: bool) {
         for (offset, payload) in run.iter().enumerate() {
-            let at = Index(run.first().0 + offset as u64);
+            let index = Index(run.first().0 + offset as u64);
             let text = match run.kind() {
                 EntryKind::Command => payload.escape_ascii().to_string(),
                 EntryKind::Noop => "no-op".to_owned(),
                 EntryKind::Membership => "members".to_owned(),
             };
             let cell = Cell {
-                at: at.to_string(),
+                at: index.to_string(),
                 text,
                 epoch: epoch.to_owned(),
                 durable,
                 state: "open",
             };
-            self.0.insert(at, cell);
+            self.0.insert(index, cell);
         }
     }
 
     fn finish(mut self, decided: Index) -> Vec<Cell> {
-        for (at, cell) in &mut self.0 {
-            if *at <= decided {
+        for (index, cell) in &mut self.0 {
+            if *index <= decided {
                 cell.state = "good";
             }
         }
@@ -112,22 +117,24 @@ impl Shown for raft::Raft {
     type Words = LogWords;
     bugs!(raft::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, _: &Told, decided: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, _: &ReportedState, decided: Index) -> Vec<Cell> {
         let mut log = Log::default();
         for (_, record, durable) in world.records(node) {
             match record {
                 raft::Record::Append { run } => {
-                    log.0.retain(|at, _| *at < run.first());
+                    log.0.retain(|index, _| *index < run.first());
                     log.put(run, &run.epoch().to_string(), durable);
                 }
-                raft::Record::Snapshot { manifest } => log.0.retain(|at, _| *at > manifest.index),
+                raft::Record::Snapshot { manifest } => {
+                    log.0.retain(|index, _| *index > manifest.index)
+                }
                 _ => {}
             }
         }
         log.finish(decided)
     }
 
-    fn looks(&self, world: &World<Self>, node: NodeId, told: &Told) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let status = self.status();
         View {
@@ -139,7 +146,7 @@ impl Shown for raft::Raft {
             },
             leads: status.role == raft::Role::Leader,
             epoch: format!("term {}", status.term),
-            cells: Self::cells(world, node, told, status.commit),
+            cells: Self::cells(world, node, events, status.commit),
             ..View::default()
         }
     }
@@ -149,7 +156,7 @@ impl Shown for multipaxos::MultiPaxos {
     type Words = LogWords;
     bugs!(multipaxos::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, _: &Told, decided: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, _: &ReportedState, decided: Index) -> Vec<Cell> {
         let mut log = Log::default();
         for (_, record, durable) in world.records(node) {
             match record {
@@ -161,7 +168,7 @@ impl Shown for multipaxos::MultiPaxos {
                     log.put(run, &run.epoch().to_string(), durable);
                 }
                 multipaxos::Record::Snapshot { manifest } => {
-                    log.0.retain(|at, _| *at > manifest.index);
+                    log.0.retain(|index, _| *index > manifest.index);
                 }
                 _ => {}
             }
@@ -169,7 +176,7 @@ impl Shown for multipaxos::MultiPaxos {
         log.finish(decided)
     }
 
-    fn looks(&self, world: &World<Self>, node: NodeId, told: &Told) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
         use consensus_core::Protocol as _;
         let status = self.status();
         View {
@@ -180,7 +187,7 @@ impl Shown for multipaxos::MultiPaxos {
             },
             leads: status.role == multipaxos::Role::Leader,
             epoch: format!("ballot {}", status.promised),
-            cells: Self::cells(world, node, told, status.chosen),
+            cells: Self::cells(world, node, events, status.chosen),
             ..View::default()
         }
     }
@@ -190,7 +197,7 @@ impl Shown for paxos::Paxos {
     type Words = RegisterWords;
     bugs!(paxos::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, told: &Told, _: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, events: &ReportedState, _: Index) -> Vec<Cell> {
         let mut instances: BTreeMap<String, Cell> = BTreeMap::new();
         for (_, record, durable) in world.records(node) {
             let (instance, ballot, value) = match record {
@@ -201,13 +208,13 @@ impl Shown for paxos::Paxos {
                     value,
                 } => (instance, ballot, Some(value)),
             };
-            let at = instance.to_string();
-            let cell = instances.entry(at.clone()).or_default();
-            cell.state = match told.chosen.contains(&at) {
+            let label = instance.to_string();
+            let cell = instances.entry(label.clone()).or_default();
+            cell.state = match events.chosen.contains(&label) {
                 true => "good",
                 false => "open",
             };
-            (cell.at, cell.durable) = (at, durable);
+            (cell.at, cell.durable) = (label, durable);
             if let Some(value) = value {
                 cell.text = value.escape_ascii().to_string();
                 cell.epoch = ballot.to_string();
@@ -216,9 +223,9 @@ impl Shown for paxos::Paxos {
         instances.into_values().collect()
     }
 
-    fn looks(&self, world: &World<Self>, node: NodeId, told: &Told) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
         use consensus_core::Protocol as _;
-        let proposes = self.status().proposals > 0;
+        let is_proposing = self.status().proposals > 0;
         let records = world.records(node);
         let promised = records.map(|(_, record, _)| match record {
             paxos::Record::Promised { ballot, .. } | paxos::Record::Accepted { ballot, .. } => {
@@ -226,12 +233,12 @@ impl Shown for paxos::Paxos {
             }
         });
         View {
-            role: if proposes { "proposer" } else { "acceptor" },
-            leads: proposes,
+            role: if is_proposing { "proposer" } else { "acceptor" },
+            leads: is_proposing,
             epoch: promised
                 .max()
                 .map_or(String::new(), |ballot| format!("promised {ballot}")),
-            cells: Self::cells(world, node, told, Index(0)),
+            cells: Self::cells(world, node, events, Index(0)),
             ..View::default()
         }
     }
@@ -257,7 +264,7 @@ impl Parts {
         self.0.insert(transaction, cell);
     }
 
-    fn ended(&mut self, transaction: Transaction, outcome: Outcome, durable: bool) {
+    fn record_outcome(&mut self, transaction: Transaction, outcome: Outcome, durable: bool) {
         let (text, state) = match outcome {
             Outcome::Commit => ("committed", "good"),
             Outcome::Abort => ("aborted", "bad"),
@@ -265,9 +272,9 @@ impl Parts {
         self.put(transaction, text, state, durable);
     }
 
-    fn finish(mut self, told: &Told) -> Vec<Cell> {
+    fn finish(mut self, events: &ReportedState) -> Vec<Cell> {
         for (transaction, cell) in &mut self.0 {
-            if cell.state == "open" && told.blocked.contains(&transaction.to_string()) {
+            if cell.state == "open" && events.blocked.contains(&transaction.to_string()) {
                 cell.text = "blocked".to_owned();
                 cell.state = "bad";
             }
@@ -276,14 +283,14 @@ impl Parts {
     }
 }
 
-fn role(coordinates: bool) -> &'static str {
-    match coordinates {
+fn role(is_coordinator: bool) -> &'static str {
+    match is_coordinator {
         true => "coordinator",
         false => "participant",
     }
 }
 
-fn doubts(count: usize) -> String {
+fn in_doubt_label(count: usize) -> String {
     match count {
         0 => String::new(),
         count => format!("{count} in doubt"),
@@ -294,7 +301,7 @@ impl Shown for twophase::TwoPhase {
     type Words = CommitWords;
     bugs!(twophase::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, told: &Told, _: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, events: &ReportedState, _: Index) -> Vec<Cell> {
         use twophase::Record;
         let mut parts = Parts::default();
         for (_, record, durable) in world.records(node) {
@@ -311,27 +318,27 @@ impl Shown for twophase::TwoPhase {
                     transaction,
                     outcome,
                     ..
-                } => parts.ended(*transaction, *outcome, durable),
+                } => parts.record_outcome(*transaction, *outcome, durable),
                 Record::Committed { transaction, .. } => {
-                    parts.ended(*transaction, Outcome::Commit, durable);
+                    parts.record_outcome(*transaction, Outcome::Commit, durable);
                 }
                 Record::Aborted { transaction } => {
-                    parts.ended(*transaction, Outcome::Abort, durable);
+                    parts.record_outcome(*transaction, Outcome::Abort, durable);
                 }
                 _ => {}
             }
         }
-        parts.finish(told)
+        parts.finish(events)
     }
 
-    fn looks(&self, world: &World<Self>, node: NodeId, told: &Told) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
         use consensus_core::Protocol as _;
-        let leads = self.leader() == Some(node);
+        let is_leader = self.leader() == Some(node);
         View {
-            role: role(leads),
-            leads,
-            epoch: doubts(self.status().in_doubt.len()),
-            cells: Self::cells(world, node, told, Index(0)),
+            role: role(is_leader),
+            leads: is_leader,
+            epoch: in_doubt_label(self.status().in_doubt.len()),
+            cells: Self::cells(world, node, events, Index(0)),
             ..View::default()
         }
     }
@@ -341,7 +348,7 @@ impl Shown for threephase::ThreePhase {
     type Words = CommitWords;
     bugs!(threephase::PlantedBug);
 
-    fn cells(world: &World<Self>, node: NodeId, told: &Told, _: Index) -> Vec<Cell> {
+    fn cells(world: &World<Self>, node: NodeId, events: &ReportedState, _: Index) -> Vec<Cell> {
         use threephase::Record;
         let mut parts = Parts::default();
         for (_, record, durable) in world.records(node) {
@@ -369,24 +376,24 @@ impl Shown for threephase::ThreePhase {
                     transaction,
                     outcome,
                     ..
-                } => parts.ended(*transaction, *outcome, durable),
+                } => parts.record_outcome(*transaction, *outcome, durable),
                 Record::Committed { transaction, .. } => {
-                    parts.ended(*transaction, Outcome::Commit, durable);
+                    parts.record_outcome(*transaction, Outcome::Commit, durable);
                 }
                 _ => {}
             }
         }
-        parts.finish(told)
+        parts.finish(events)
     }
 
-    fn looks(&self, world: &World<Self>, node: NodeId, told: &Told) -> View {
+    fn node_view(&self, world: &World<Self>, node: NodeId, events: &ReportedState) -> View {
         use consensus_core::Protocol as _;
-        let leads = self.leader() == Some(node);
+        let is_leader = self.leader() == Some(node);
         View {
-            role: role(leads),
-            leads,
-            epoch: doubts(self.status().in_doubt.len()),
-            cells: Self::cells(world, node, told, Index(0)),
+            role: role(is_leader),
+            leads: is_leader,
+            epoch: in_doubt_label(self.status().in_doubt.len()),
+            cells: Self::cells(world, node, events, Index(0)),
             ..View::default()
         }
     }

@@ -65,7 +65,7 @@ pub(crate) fn millis(nanos: u64) -> f64 {
 
 impl Event {
     pub(crate) fn of(event: &TraceEvent) -> Self {
-        let mut shown = Self {
+        let mut view = Self {
             at: millis(event.at.as_nanos()),
             node: event.node.0,
             what: "",
@@ -76,19 +76,19 @@ impl Event {
             lsn: None,
             flag: false,
         };
-        let mut says = |what, text: &str| {
-            shown.what = what;
-            shown.text = plain(text);
+        let mut describe = |label, text: &str| {
+            view.what = label;
+            view.text = plain(text);
         };
         match &event.what {
-            What::Note(text) => says("note", text),
-            What::Input(text) => says("input", text),
-            What::Told(text) => says("told", text),
-            What::Answered(text) => says("answered", text),
-            What::Fault(text) => says("fault", text),
+            What::Note(text) => describe("note", text),
+            What::Input(text) => describe("input", text),
+            What::Told(text) => describe("told", text),
+            What::Answered(text) => describe("answered", text),
+            What::Fault(text) => describe("fault", text),
             What::Received { id, from, text } => {
-                says("received", text);
-                (shown.id, shown.peer) = (Some(*id), Some(from.0));
+                describe("received", text);
+                (view.id, view.peer) = (Some(*id), Some(from.0));
             }
             What::Sent {
                 id,
@@ -97,39 +97,39 @@ impl Event {
                 text,
                 early,
             } => {
-                says("sent", text);
-                (shown.id, shown.peer, shown.kind) = (Some(*id), Some(to.0), Some(*kind));
-                shown.flag = early.is_some();
+                describe("sent", text);
+                (view.id, view.peer, view.kind) = (Some(*id), Some(to.0), Some(*kind));
+                view.flag = early.is_some();
             }
             What::Held { to, text, after } => {
-                says("held", text);
-                (shown.peer, shown.lsn) = (Some(to.0), Some(after.0));
+                describe("held", text);
+                (view.peer, view.lsn) = (Some(to.0), Some(after.0));
             }
             What::Lost { id, to, kind, .. } => {
-                says("lost", "");
-                (shown.id, shown.peer, shown.kind) = (Some(*id), Some(to.0), Some(*kind));
+                describe("lost", "");
+                (view.id, view.peer, view.kind) = (Some(*id), Some(to.0), Some(*kind));
             }
             What::Doubled { id, to, kind, .. } => {
-                says("doubled", "");
-                (shown.id, shown.peer, shown.kind) = (Some(*id), Some(to.0), Some(*kind));
+                describe("doubled", "");
+                (view.id, view.peer, view.kind) = (Some(*id), Some(to.0), Some(*kind));
             }
             What::Wrote { lsn, text, forced } => {
-                says("wrote", text);
-                (shown.lsn, shown.flag) = (Some(lsn.0), *forced);
+                describe("wrote", text);
+                (view.lsn, view.flag) = (Some(lsn.0), *forced);
             }
             What::Synced { upto } => {
-                says("synced", "");
-                shown.lsn = Some(upto.0);
+                describe("synced", "");
+                view.lsn = Some(upto.0);
             }
             What::Crashed { lost, .. } => {
-                says("crashed", "");
-                shown.lsn = Some(*lost);
+                describe("crashed", "");
+                view.lsn = Some(*lost);
             }
             What::Restarted { boot, .. } => {
-                says("started", "");
-                shown.lsn = Some(u64::from(boot.0));
+                describe("started", "");
+                view.lsn = Some(u64::from(boot.0));
             }
         }
-        shown
+        view
     }
 }

@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_whole_again_when_its_faults_end_with_the_run() {
+    fn a_cluster_is_healthy_again_when_its_faults_end_with_the_run() {
         for fault in ["isolate:2@1s", "drop:50%@1s", "slow:2x50@1s"] {
             assert!(outlasts(&schedule(fault)), "{fault}");
             assert!(!outlasts(&schedule(&format!("{fault}+2s"))), "{fault}");

@@ -55,7 +55,7 @@ impl Batch {
         // Interleave the repetitions of different commands too.
         plans.sort_by_key(|plan| plan.repetition);
         for plan in &mut plans {
-            plan.idles = false;
+            plan.measures_idle = false;
         }
         Ok(Self {
             command: lines.join("\n"),

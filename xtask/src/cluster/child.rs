@@ -239,7 +239,7 @@ impl Child {
     }
 
     /// Describes how the process exited, if it has.
-    pub(crate) fn ended(&mut self) -> Option<String> {
+    pub(crate) fn exit_description(&mut self) -> Option<String> {
         self.process.try_wait().ok().flatten().map(describe)
     }
 
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_says_nothing_is_not_waited_for_long() {
+    async fn waiting_for_a_silent_node_times_out() {
         let script = Script::new("mute", "exec sleep 1000");
         let mut child = script.start();
         let error = child
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_hears_its_peers_and_ends_on_sigterm() {
+    async fn a_node_receives_its_peer_list_and_exits_on_sigterm() {
         let script = Script::new(
             "hears",
             &format!(
@@ -458,9 +458,12 @@ mod tests {
         let mut child = script.start();
         child.ready(TIMEOUT).await.expect("it is ready");
         child.signal(Signal::STOP).expect("it runs");
-        assert_eq!(child.ended(), None);
+        assert_eq!(child.exit_description(), None);
         child.kill().await;
-        assert_eq!(child.ended().as_deref(), Some("was ended by signal 9"));
+        assert_eq!(
+            child.exit_description().as_deref(),
+            Some("was ended by signal 9")
+        );
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use super::{
     audit,
     costs::Costs,
     directory::is_in_memory,
-    fault::{FaultInjector, Moment},
+    fault::{FaultEvent, FaultInjector},
     figures::{Observations, figures},
     hosts::Hosts,
     idle, leaders,
@@ -120,7 +120,8 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let faults = injector.reports(&outages, &recoveries, &plan.sites);
     // Connected clients would send liveness probes to the idle nodes.
     drop(load.caller);
-    let has_idled = plan.idles && faults.is_empty() && Baseline::named(&plan.name).is_none();
+    let has_idled =
+        plan.measures_idle && faults.is_empty() && Baseline::named(&plan.name).is_none();
     let idle_cores = match has_idled {
         true => idle::cores(&nodes).await,
         false => None,
@@ -359,8 +360,8 @@ async fn drive(
     let mut probes = JoinSet::new();
     let (operator, outages) = (Arc::clone(nodes.operator()), Arc::clone(&load.outages));
     let mut watcher = Watcher::new(operator, plan.processes(), outages, load.began);
-    let is_in_window = |moment: &Moment| moment.at <= plan.window.measured;
-    for moment in injector.moments().into_iter().filter(is_in_window) {
+    let is_in_window = |moment: &FaultEvent| moment.at <= plan.window.measured;
+    for moment in injector.events().into_iter().filter(is_in_window) {
         watch(
             load,
             nodes,
@@ -449,8 +450,8 @@ async fn end_faults(
     nodes: &mut Nodes,
     injector: &mut FaultInjector,
 ) -> anyhow::Result<()> {
-    let is_after_window = |moment: &Moment| moment.at > plan.window.measured;
-    for moment in injector.moments().into_iter().filter(is_after_window) {
+    let is_after_window = |moment: &FaultEvent| moment.at > plan.window.measured;
+    for moment in injector.events().into_iter().filter(is_after_window) {
         injector.act(moment, moment.at, Vec::new(), nodes).await?;
         load.reach(nodes.addresses());
     }

@@ -59,7 +59,7 @@ use lower_bound::SyncProbe;
 pub(crate) use lower_bound::disk_bandwidth;
 use measure::Job;
 use plan::Plan;
-use search::Searched;
+use search::SearchOutcome;
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -89,7 +89,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let signals = interrupt::Handler::install()?;
     out::try_out(&parent(), keeps_logs)?;
     let directory = match &flags.out {
-        Some(requested) => ReportDir::given(requested)?,
+        Some(requested) => ReportDir::from_flag(requested)?,
         None => ReportDir::new()?,
     };
     crate::output::eshowln!("seed {seed}");
@@ -121,7 +121,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
         all(&run_set, seed, &directory.path).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
-    signals.run_then(work, shells.clone().ended())
+    signals.run_then(work, shells.clone().wait_for_exit())
 }
 
 /// Runs `cluster` with these flags and optionally the durable baseline, without a report. An
@@ -139,7 +139,7 @@ pub(crate) async fn runs(
     let baseline = with_baseline.then_some((Baseline::UnreplicatedSync.name(), Durability::Fsync));
     let seed = rand::random::<u32>().into();
     let mut plans = plan::plans(&flags, &algorithms, baseline.as_slice(), &[], seed)?;
-    plans.iter_mut().for_each(|plan| plan.idles = false);
+    plans.iter_mut().for_each(|plan| plan.measures_idle = false);
     let parent = parent();
     let mut runs = Vec::new();
     for plan in &plans {
@@ -176,7 +176,7 @@ impl ReportDir {
     ///
     /// # Errors
     /// A refusal when it cannot be made.
-    pub(crate) fn given(requested: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn from_flag(requested: &Path) -> anyhow::Result<Self> {
         let path = out::directory(requested)?.to_owned();
         let is_new = !path.exists();
         std::fs::create_dir_all(&path)
@@ -253,7 +253,7 @@ async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Resul
     let mut unfinished = Unfinished::new(directory);
     for plan in plans {
         if !runs.is_empty() {
-            unfinished.keep(&report(runs.clone(), searches.clone()));
+            unfinished.save(&report(runs.clone(), searches.clone()));
         }
         if needs_first_look && plan.repetition > 0 {
             first_look::show(&report(runs.clone(), Vec::new()));
@@ -264,7 +264,7 @@ async fn all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Resul
         let (result, error) = match flags.search {
             // No rate is searched for a baseline.
             Some(bound) if Baseline::named(&plan.name).is_none() => {
-                let Searched {
+                let SearchOutcome {
                     runs,
                     search,
                     error,
@@ -409,7 +409,7 @@ mod tests {
     fn a_new_directory_without_a_report_goes_again() {
         let parent = tempfile::tempdir().expect("a directory");
         let path = parent.path().join("out");
-        let create = || ReportDir::given(&path).expect("the parent is ours");
+        let create = || ReportDir::from_flag(&path).expect("the parent is ours");
         drop(create());
         assert!(!path.exists());
         let directory = create();

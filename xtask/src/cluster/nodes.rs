@@ -67,7 +67,7 @@ pub(crate) struct Nodes {
     name: String,
     slack: Duration,
     /// The longest round trip from this machine to a node on another one.
-    away: Duration,
+    max_client_rtt: Duration,
 }
 
 /// A node that has started, and does not know the others yet.
@@ -110,7 +110,7 @@ impl Nodes {
             hosts: hosts.clone(),
             name,
             slack: plan.slack(),
-            away: Duration::ZERO,
+            max_client_rtt: Duration::ZERO,
         };
         for node in (1..=plan.processes()).map(NodeId) {
             let links = emulated.then(|| links.of(node));
@@ -159,7 +159,7 @@ impl Nodes {
                 crate::node::format(&config, cluster)?;
             }
             let file = write(&config, directory)?;
-            return Child::start(node.0, program::again()?, &file, &log);
+            return Child::start(node.0, program::self_command()?, &file, &log);
         };
         let files = adapt_to_machine(&mut config, host.address());
         write(&config, directory)?;
@@ -261,7 +261,7 @@ impl Nodes {
     /// Reads the counters of nodes that are about to stop, skipping any node that does not respond
     /// in time.
     pub(super) async fn keep_counters(&mut self, nodes: &[NodeId]) {
-        let time_limit = COUNTERS_TIMEOUT + 2 * self.away;
+        let time_limit = COUNTERS_TIMEOUT + 2 * self.max_client_rtt;
         for node in nodes {
             if let Ok(Some(inspection)) = timeout(time_limit, self.inspect(*node)).await {
                 self.last_counters.insert(*node, inspection.counters());
@@ -272,7 +272,7 @@ impl Nodes {
     /// An error for the first node that exited unexpectedly.
     pub(crate) fn unexpected_exit(&mut self) -> Option<anyhow::Error> {
         self.children.values_mut().find_map(|child| {
-            let exit_description = child.ended()?;
+            let exit_description = child.exit_description()?;
             Some(child.error_with_log(&exit_description))
         })
     }
@@ -314,7 +314,7 @@ impl Nodes {
         loop {
             let is_first = hit.is_empty();
             running.retain_mut(|(node, child)| {
-                let has_ended = child.ended().is_some();
+                let has_ended = child.exit_description().is_some();
                 hit.extend(has_ended.then_some(*node));
                 !has_ended
             });
@@ -360,16 +360,17 @@ impl Nodes {
     pub(crate) fn reap(&mut self) {
         let (crashed, retired) = (&mut self.crashed, &mut self.retired);
         let stopped = &mut self.stopped;
-        self.children.retain(|node, child| match child.ended() {
-            None => true,
-            Some(exit_description) => {
-                crashed.insert(*node, child.error_with_log(&exit_description).to_string());
-                stopped.remove(node);
-                retired.count(*node, None);
-                retired.add_usage(None);
-                false
-            }
-        });
+        self.children
+            .retain(|node, child| match child.exit_description() {
+                None => true,
+                Some(exit_description) => {
+                    crashed.insert(*node, child.error_with_log(&exit_description).to_string());
+                    stopped.remove(node);
+                    retired.count(*node, None);
+                    retired.add_usage(None);
+                    false
+                }
+            });
     }
 
     /// Nodes that exited unexpectedly, with the tail of their standard error.
@@ -538,7 +539,7 @@ impl Nodes {
 
     fn inspect_timeout(&self) -> Duration {
         // Allow for one retransmission.
-        INSPECT_TIMEOUT + 2 * self.away
+        INSPECT_TIMEOUT + 2 * self.max_client_rtt
     }
 
     /// The data directory of a node.
@@ -575,7 +576,7 @@ impl Nodes {
             hosts: Hosts::default(),
             name: "alone".to_owned(),
             slack,
-            away: Duration::ZERO,
+            max_client_rtt: Duration::ZERO,
         };
         nodes.and(NodeId(1), program);
         nodes

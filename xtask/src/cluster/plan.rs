@@ -105,7 +105,7 @@ pub(crate) struct Plan {
     /// Where clients and nodes run.
     pub(crate) placement: String,
     /// Whether the nodes are also measured when they are idle.
-    pub(crate) idles: bool,
+    pub(crate) measures_idle: bool,
     /// Whether every key is written before the run, even if none is read.
     pub(crate) preloads: bool,
 }
@@ -533,7 +533,7 @@ fn template(
         history: None,
         faults,
         placement: Hosts::placement(hosts),
-        idles: true,
+        measures_idle: true,
         preloads: false,
     };
     if plan.has_remote_clients() && (plan.check || flags.history.is_some()) {

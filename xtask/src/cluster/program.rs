@@ -40,7 +40,7 @@ fn unchanged(program: PathBuf, first: &OnceLock<Build>) -> anyhow::Result<PathBu
 ///
 /// # Errors
 /// As [`path`].
-pub(super) fn again() -> anyhow::Result<Command> {
+pub(super) fn self_command() -> anyhow::Result<Command> {
     let mut command = Command::new(path()?);
     command.arg0(env::args_os().next().unwrap_or_else(|| "xtask".into()));
     Ok(command)

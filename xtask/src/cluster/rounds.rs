@@ -33,7 +33,7 @@ pub(super) fn split(mut plans: Vec<Plan>, contract: impl Fn(&str) -> Contract) -
         let idles = repetition == ROUNDS - 1;
         algorithms.iter().map(move |plan| Plan {
             repetition,
-            idles,
+            measures_idle: idles,
             ..plan.clone()
         })
     });

@@ -108,7 +108,7 @@ fn rounded(rate: f64) -> f64 {
 }
 
 /// Results of a search.
-pub(crate) struct Searched {
+pub(crate) struct SearchOutcome {
     /// The initial closed-loop run, the run at the rate found, and those at its fractions. A run
     /// that violates safety or is aborted ends the search, and comes last.
     pub(crate) runs: Vec<Run>,
@@ -127,7 +127,7 @@ struct AbortedRun {
 }
 
 /// Searches for one algorithm.
-pub(crate) async fn run(job: &Job<'_>, bound: Duration) -> Searched {
+pub(crate) async fn run(job: &Job<'_>, bound: Duration) -> SearchOutcome {
     let measure = async |plan: Plan| {
         measure::run(&Job {
             plan: &plan,
@@ -145,8 +145,8 @@ async fn search(
     contract: Contract,
     bound: Duration,
     measure: impl AsyncFn(Plan) -> anyhow::Result<Run>,
-) -> Searched {
-    let mut searched = Searched {
+) -> SearchOutcome {
+    let mut searched = SearchOutcome {
         runs: Vec::new(),
         search: Search {
             algorithm: plan.variant(),
@@ -157,7 +157,7 @@ async fn search(
         },
         error: None,
     };
-    let Searched { runs, search, .. } = &mut searched;
+    let SearchOutcome { runs, search, .. } = &mut searched;
     if let Err(broken) = measure_all(plan, runs, search, measure).await {
         let AbortedRun {
             rate,
@@ -385,7 +385,7 @@ mod tests {
     }
 
     /// Runs a search that uses `measure` to measure each plan.
-    async fn searched_by(measure: impl AsyncFn(Plan) -> anyhow::Result<Run>) -> Searched {
+    async fn searched_by(measure: impl AsyncFn(Plan) -> anyhow::Result<Run>) -> SearchOutcome {
         let flags = ClusterFlags::of("").expect("these are flags");
         let plans = plans(&flags, &["raft"], &[], &[], 7).expect("it can be run");
         let (contract, bound) = (Contract::ReplicatedLog, Duration::from_millis(10));
@@ -408,7 +408,7 @@ mod tests {
         (searched_by(measure).await.runs, measured.get())
     }
 
-    fn render(searched: Searched) -> String {
+    fn render(searched: SearchOutcome) -> String {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
         (report.runs, report.searches) = (searched.runs, vec![searched.search]);
@@ -480,7 +480,7 @@ mod tests {
 
     /// Searches a system that holds up to `limit` in full-length runs, and any rate in short runs.
     /// Also returns the number of full-length runs.
-    async fn holding_below(limit: f64) -> (Searched, usize) {
+    async fn holding_below(limit: f64) -> (SearchOutcome, usize) {
         let long = Cell::new(0);
         let measure = async |plan: Plan| {
             let mut run = valid_run();

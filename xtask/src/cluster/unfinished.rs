@@ -25,7 +25,7 @@ impl Unfinished {
     }
 
     /// Replaces the file. A failure does not stop the measurement.
-    pub(super) fn keep(&mut self, report: &Report) {
+    pub(super) fn save(&mut self, report: &Report) {
         match report::write(&self.path, &report.to_json()) {
             Ok(()) => self.runs = report.runs.len(),
             Err(error) => eshowln!("warning: {}", one_line(&error.into())),

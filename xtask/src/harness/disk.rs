@@ -53,7 +53,7 @@ impl State {
         match words[..] {
             ["eio", nth] => self.sync_fails = count(nth)?,
             ["enospc", nth] => self.write_fills = count(nth)?,
-            ["slow", by] => self.slower = duration(by).map_err(|error| error.to_string())?,
+            ["slow", delay] => self.slower = duration(delay).map_err(|error| error.to_string())?,
             ["torn"] => self.kill_at_percent = Some(50),
             ["lost"] => self.kill_at_percent = Some(0),
             ["well"] => *self = Self::default(),
@@ -80,7 +80,7 @@ impl State {
             return Write::NoSpace;
         }
         match self.write_fills.as_mut() {
-            Some(left) if *left <= 1 => {
+            Some(remaining) if *remaining <= 1 => {
                 self.full = true;
                 self.write_fills = None;
                 // Like a real disk: writes some of the bytes, and fails for the rest.
@@ -90,8 +90,8 @@ impl State {
                     Write::NoSpace
                 }
             }
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 Write::Whole
             }
             None => Write::Whole,
@@ -101,12 +101,12 @@ impl State {
     /// Whether this sync fails.
     fn sync(&mut self) -> bool {
         match self.sync_fails.as_mut() {
-            Some(left) if *left <= 1 => {
+            Some(remaining) if *remaining <= 1 => {
                 self.sync_fails = None;
                 true
             }
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 false
             }
             None => false,
@@ -243,8 +243,8 @@ mod tests {
     #[test]
     fn invalid_command_is_named_and_changes_nothing() {
         let mut state = armed("slow 20ms");
-        for wrong in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
-            assert!(state.command(wrong).is_err(), "{wrong}");
+        for invalid in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
+            assert!(state.command(invalid).is_err(), "{invalid}");
         }
         assert_eq!(state.slower, Duration::from_millis(20));
     }

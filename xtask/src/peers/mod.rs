@@ -37,7 +37,7 @@ pub(crate) fn run(flags: &PeersFlags, catalogue: Catalogue) -> anyhow::Result<u8
                  or ZooKeeper (Debian: protobuf-compiler, etcd-server, zookeeper)",
             ));
         }
-        out => out.as_deref().map(ReportDir::given).transpose()?,
+        out => out.as_deref().map(ReportDir::from_flag).transpose()?,
     };
     if !protoc {
         crate::output::eshowln!(

@@ -241,7 +241,7 @@ mod tests {
         "verdict":{"valid":true,"reasons":[]},"in_flight":16.0}"#;
 
     #[test]
-    fn the_report_ranks_etcd_beside_our_nodes_and_has_no_cost_that_it_does_not_tell() {
+    fn the_report_ranks_etcd_beside_our_nodes_and_omits_its_unreported_costs() {
         let etcd: Run = serde_json::from_str(ANSWER).expect("it is a run");
         let measured = figures(&etcd).expect("it is valid");
         assert_eq!((measured.ops, measured.cpu_us), (4500.5, 310.5));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_that_a_node_did_not_tell_are_unknown_and_not_zero() {
+    fn unreported_costs_are_unknown_and_not_zero() {
         let sample = include_str!("../../../bench/testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).expect("a report");
         let measured = figures(&report.runs[0]).expect("it is valid");

@@ -17,7 +17,7 @@ use anyhow::Context as _;
 use bench::harness::{coordinator_killed, shards};
 use consensus_core::sorted::SortedMap;
 use std::{fmt::Write as _, sync::Mutex, thread};
-use table::{Ruling, Table};
+use table::{RowVerdict, Table};
 
 /// The tables, in the order in which they are shown.
 const TABLES: [&str; 11] = [
@@ -164,7 +164,7 @@ fn page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
                 None => Vec::new(),
             };
             let verdict = table.judge(row, &ours)?;
-            if verdict == Ruling::Fails {
+            if verdict == RowVerdict::Fails {
                 failed.push(format!("{}: {}", table.title, row.name));
             }
             let cells = table.cells(row, &ours).join(" | ");

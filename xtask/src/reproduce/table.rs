@@ -56,13 +56,13 @@ enum Accepts {
 
 /// Result of comparing a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Ruling {
+pub(super) enum RowVerdict {
     Agrees,
     Fails,
     Shown,
 }
 
-impl fmt::Display for Ruling {
+impl fmt::Display for RowVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Agrees => "✓",
@@ -116,16 +116,16 @@ impl Table {
     }
 
     /// Whether `ours` agree with the published figures, by the row's rules.
-    pub(super) fn judge(&self, row: &Row, ours: &[f64]) -> anyhow::Result<Ruling> {
+    pub(super) fn judge(&self, row: &Row, ours: &[f64]) -> anyhow::Result<RowVerdict> {
         if row.measure.is_none() {
-            return Ok(Ruling::Shown);
+            return Ok(RowVerdict::Shown);
         }
         ensure!(
             ours.len() == self.columns.len(),
             "{} columns are measured",
             ours.len()
         );
-        let mut verdict = Ruling::Shown;
+        let mut verdict = RowVerdict::Shown;
         for (column, value) in ours.iter().enumerate() {
             let rule = match row.accept.as_ref().or(self.accept.as_ref()) {
                 None => "=",
@@ -139,8 +139,8 @@ impl Table {
             let before = column.checked_sub(1).map(|before| ours[before]);
             match self.accepts(rule, *value, published, before)? {
                 None => {}
-                Some(false) => return Ok(Ruling::Fails),
-                Some(true) => verdict = Ruling::Agrees,
+                Some(false) => return Ok(RowVerdict::Fails),
+                Some(true) => verdict = RowVerdict::Agrees,
             }
         }
         Ok(verdict)
@@ -195,7 +195,7 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn verdict_of(accept: &str, published: &str, ours: &[f64]) -> Ruling {
+    fn verdict_of(accept: &str, published: &str, ours: &[f64]) -> RowVerdict {
         let columns: Vec<_> = ours.iter().map(|_| "\"c\"").collect();
         let text = format!(
             "title = 't'\nsource = 's'\nnote = 'n'\ncolumns = [{}]\n\
@@ -224,31 +224,31 @@ mod tests {
         ] {
             assert_eq!(
                 verdict_of(accept, published, &[accepted]),
-                Ruling::Agrees,
+                RowVerdict::Agrees,
                 "{accept} {accepted}"
             );
             assert_eq!(
                 verdict_of(accept, published, &[rejected]),
-                Ruling::Fails,
+                RowVerdict::Fails,
                 "{accept} {rejected}"
             );
         }
-        assert_eq!(verdict_of("'-'", "[4]", &[5.0]), Ruling::Shown);
+        assert_eq!(verdict_of("'-'", "[4]", &[5.0]), RowVerdict::Shown);
     }
 
     #[test]
     fn one_column_that_fails_fails_the_row() {
         assert_eq!(
             verdict_of("['-', 'rises']", "['–', '–']", &[2.0, 1.0]),
-            Ruling::Fails
+            RowVerdict::Fails
         );
         assert_eq!(
             verdict_of("['=', '-']", "[2, 3]", &[2.0, 1.0]),
-            Ruling::Agrees
+            RowVerdict::Agrees
         );
         assert_eq!(
             verdict_of("['-', '=']", "[2, 3]", &[2.0, 1.0]),
-            Ruling::Fails
+            RowVerdict::Fails
         );
     }
 }

@@ -198,7 +198,7 @@ fn nodes_that_do_not_exist_fail_the_step_that_names_them() {
 }
 
 #[test]
-fn time_passes_alike_whole_and_in_parts() {
+fn advancing_time_at_once_or_in_steps_gives_the_same_result() {
     const PREAMBLE: &str = "nodes 3\ndelay all 10ms\ndisk all takes 2ms\nseed 7\npropose a X";
     let play = |parts: u32| {
         let mut session = scenario::Session::<raft::Raft, LogWords>::new(&raft::Options::set);

@@ -2,7 +2,7 @@
 
 /// Merges a script's comments into its transcript. A comment on its own line goes before the next
 /// step, and a trailing comment after its step.
-pub(super) fn told(script: &str, algorithm: &str, transcript: &str) -> String {
+pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> String {
     let script = script.lines().skip_while(|line| line.starts_with('#'));
     let script: Vec<_> = script.map(|line| commented(line, algorithm)).collect();
     let mut rest = &script[..];
@@ -53,7 +53,7 @@ mod tests {
                       on paxos propose a X # Not here.\npass 1000ms # Long enough.\n";
         let transcript = "> nodes 3\n  a  starts\n> elect a\n  a  leads\n> pass 1s\n";
         assert_eq!(
-            told(script, "raft", transcript),
+            annotate(script, "raft", transcript),
             "> nodes 3\n  a  starts\n\n# First, a leader.\n> elect a\n  a  leads\n> pass 1s  # Long enough.\n"
         );
     }

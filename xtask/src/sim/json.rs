@@ -99,14 +99,14 @@ pub(crate) struct WholeNode {
 }
 
 impl Violation {
-    fn show(&self, how: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn show(&self, label: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             seed,
             property,
             detail,
             replay,
         } = self;
-        writeln!(f, "  {how} {property} (seed {seed}): {detail}")?;
+        writeln!(f, "  {label} {property} (seed {seed}): {detail}")?;
         writeln!(f, "    {replay}")
     }
 }
@@ -141,10 +141,10 @@ impl Run {
         if self.operations == 0 {
             return Some("no operation completed");
         }
-        let judged = self.checks.values().any(|times| *times > 0);
+        let has_checks = self.checks.values().any(|times| *times > 0);
         // A run that ended with a violation has been checked, whatever the counters say.
-        let found = !self.violations.is_empty() || !self.expected.is_empty();
-        (!judged && !found).then_some("no property was checked")
+        let has_violations = !self.violations.is_empty() || !self.expected.is_empty();
+        (!has_checks && !has_violations).then_some("no property was checked")
     }
 
     /// The summary in one line.
@@ -181,11 +181,11 @@ impl Run {
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let over = self.shards.map(|shards| format!(" --shards {shards}"));
+        let layout_flag = self.shards.map(|shards| format!(" --shards {shards}"));
         let groups = self.groups.map(|groups| format!(" --groups {groups}"));
-        let over = over.or(groups).unwrap_or_default();
+        let layout_flag = layout_flag.or(groups).unwrap_or_default();
         let name = crate::variant::name(&self.algorithm, &self.options);
-        writeln!(f, "{name}{over}: {}", self.summary())?;
+        writeln!(f, "{name}{layout_flag}: {}", self.summary())?;
         if let Some(WholeNode {
             simulated_seconds,
             real_seconds,
@@ -228,6 +228,6 @@ fn counts(counts: &BTreeMap<String, u64>) -> String {
     if counts.is_empty() {
         return "none".to_owned();
     }
-    let each = counts.iter().map(|(name, count)| format!("{name} {count}"));
-    each.collect::<Vec<_>>().join(", ")
+    let entries = counts.iter().map(|(name, count)| format!("{name} {count}"));
+    entries.collect::<Vec<_>>().join(", ")
 }

@@ -32,7 +32,7 @@ use whole_node::Launcher;
 
 /// Runs `sim`.
 pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
-    let known = if flags.whole_node {
+    let supported = if flags.whole_node {
         whole_node::kinds()
     } else {
         KINDS.to_vec()
@@ -40,7 +40,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     let settings = Settings {
         nodes: flags.nodes.map(usize::from),
         operations: flags.operations.into(),
-        faults: kinds(flags.faults.as_deref(), known)?,
+        faults: kinds(flags.faults.as_deref(), supported)?,
         trace: flags.trace,
         ..Settings::default()
     };
@@ -74,7 +74,7 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
     let mut all = Simulation::default();
     for variant in &variants {
         let name = variant.algorithm;
-        let mut one = AlgorithmRun {
+        let mut algorithm_run = AlgorithmRun {
             flags,
             options: &variant.options,
             settings: &settings,
@@ -82,16 +82,16 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             machine_error: None,
         };
         match flags.coordinator {
-            _ if flags.shards.is_some() => one.simulate::<OverShards>(),
-            Coordinator::Replicated => one.simulate::<OverRaft>(),
+            _ if flags.shards.is_some() => algorithm_run.simulate::<OverShards>(),
+            Coordinator::Replicated => algorithm_run.simulate::<OverRaft>(),
             Coordinator::Together | Coordinator::Apart => {
-                R::named(name, &mut one);
+                R::named(name, &mut algorithm_run);
             }
         }
-        if let Some(error) = one.machine_error {
+        if let Some(error) = algorithm_run.machine_error {
             return Err(refusal(error));
         }
-        all.runs.append(&mut one.results);
+        all.runs.append(&mut algorithm_run.results);
     }
     if flags.json {
         crate::output::showln!("{}", serde_json::to_string_pretty(&all)?);
@@ -119,8 +119,8 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
             crate::output::eshowln!("no seed of {} reached: {missed}", run.algorithm);
             status = FAILED;
         }
-        if let Some(why) = run.shows_nothing() {
-            crate::output::eshowln!("nothing is shown about {}: {why}", run.algorithm);
+        if let Some(reason) = run.shows_nothing() {
+            crate::output::eshowln!("nothing is shown about {}: {reason}", run.algorithm);
             status = FAILED;
         } else if run.is_without_faults() {
             let (name, kinds) = (&run.algorithm, run.never_injected().join(", "));
@@ -130,8 +130,8 @@ pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
         }
     }
     if let Some(file) = &flags.playground {
-        let opening = opening(flags, &all);
-        match opening.and_then(|opening| playground::write(file, &opening)) {
+        let initial_view = initial_view_of(flags, &all);
+        match initial_view.and_then(|initial_view| playground::write(file, &initial_view)) {
             // The exit status is that of the run.
             Err(error) if status == FAILED => {
                 crate::output::eshowln!("error: {}", one_line(&error));
@@ -195,46 +195,46 @@ fn check_options(flags: &SimFlags, variant: &Variant, catalogue: Catalogue) -> a
 
 /// The run at which the playground opens: that of the first algorithm whose seed violated a property, or the
 /// first.
-fn opening(flags: &SimFlags, all: &Simulation) -> anyhow::Result<Opening> {
-    let broke = |run: &&Run| !run.violations.is_empty() || !run.expected.is_empty();
-    let run = all.runs.iter().find(broke).or(all.runs.first());
+fn initial_view_of(flags: &SimFlags, all: &Simulation) -> anyhow::Result<Opening> {
+    let has_violations = |run: &&Run| !run.violations.is_empty() || !run.expected.is_empty();
+    let run = all.runs.iter().find(has_violations).or(all.runs.first());
     let run = run.ok_or_else(|| refusal("--playground: nothing was run"))?;
-    let mut words = format!("seed={}", flags.seed.unwrap_or(1));
+    let mut args = format!("seed={}", flags.seed.unwrap_or(1));
     if let Some(nodes) = flags.nodes {
-        words.push_str(&format!(" nodes={nodes}"));
+        args.push_str(&format!(" nodes={nodes}"));
     }
-    words.push_str(&format!(" operations={}", flags.operations));
+    args.push_str(&format!(" operations={}", flags.operations));
     if flags.faults.is_some() {
         let faults = words_of(&kinds(flags.faults.as_deref(), KINDS.to_vec())?);
-        words.push_str(&format!(" faults={faults}"));
+        args.push_str(&format!(" faults={faults}"));
     }
     Ok(Opening::Seed {
         algorithm: run.algorithm.clone(),
-        words,
+        words: args,
     })
 }
 
 /// Reads `--faults`.
-fn kinds(list: Option<&str>, known: Vec<FaultKind>) -> anyhow::Result<Vec<FaultKind>> {
+fn kinds(list: Option<&str>, supported: Vec<FaultKind>) -> anyhow::Result<Vec<FaultKind>> {
     let Some(list) = list else {
-        return Ok(known);
+        return Ok(supported);
     };
     if list.trim().eq_ignore_ascii_case("none") {
         return Ok(Vec::new());
     }
-    let wrong = |why: String| refusal(format!("invalid --faults '{list}': {why}"));
+    let invalid = |reason: String| refusal(format!("invalid --faults '{list}': {reason}"));
     let kinds = FaultKind::list(list).map_err(|error| {
-        let words = known.iter().map(|kind| kind.word());
-        let meant = match &error {
-            FaultError::UnknownKind(word) => algorithms::meant(word, words),
+        let kind_names = supported.iter().map(|kind| kind.word());
+        let suggestion = match &error {
+            FaultError::UnknownKind(word) => algorithms::meant(word, kind_names),
             _ => String::new(),
         };
-        wrong(format!("{error}{meant}"))
+        invalid(format!("{error}{suggestion}"))
     })?;
-    match kinds.iter().find(|kind| !known.contains(kind)) {
-        Some(kind) => Err(wrong(format!(
+    match kinds.iter().find(|kind| !supported.contains(kind)) {
+        Some(kind) => Err(invalid(format!(
             "{kind} needs real processes; the simulator knows {}",
-            known
+            supported
                 .iter()
                 .map(|kind| kind.word())
                 .collect::<Vec<_>>()
@@ -249,8 +249,8 @@ fn words_of(kinds: &[FaultKind]) -> String {
     match kinds {
         [] => "none".to_owned(),
         kinds => {
-            let words: Vec<_> = kinds.iter().map(|kind| kind.word()).collect();
-            words.join(",")
+            let kind_names: Vec<_> = kinds.iter().map(|kind| kind.word()).collect();
+            kind_names.join(",")
         }
     }
 }
@@ -320,13 +320,14 @@ impl AlgorithmRun<'_> {
         let mut progress = Progress::new(&title, count, "seeds");
         let mut tally = Tally::default();
         if faults.is_some() {
-            tally.ask_for(&settings.faults);
+            tally.expect_kinds(&settings.faults);
         }
         let spent = seeds::each(
             seeds,
             usize::MAX,
             |seed| {
-                let adjust = |drawn: &mut A::Options| adjust::<A>(self.options, drawn);
+                let adjust =
+                    |seed_options: &mut A::Options| adjust::<A>(self.options, seed_options);
                 let plain = match shards {
                     Some(shards) => ready_made::simulate_shards(seed, settings, shards),
                     None => ready_made::simulate_adjusted::<A>(seed, settings, groups, &adjust),
@@ -338,8 +339,8 @@ impl AlgorithmRun<'_> {
                     None => ready_made::simulate_operated::<A>(seed, settings, groups, &adjust),
                 })
             },
-            |(outcome, operated)| {
-                tally.add_operated(operated);
+            |(outcome, operator_stats)| {
+                tally.add_operated(operator_stats);
                 if self.flags.trace {
                     seeds::show_trace(&outcome, &outcome.trace, self.flags.json);
                 }
@@ -360,9 +361,9 @@ impl AlgorithmRun<'_> {
     fn simulate<A: Runnable>(&mut self) {
         if self.flags.whole_node {
             let (options, shards) = (self.options.clone(), self.flags.shards);
-            let adjust = move |drawn: &mut A::Options| {
-                adjust::<A>(&options, drawn);
-                set_shards(drawn, shards);
+            let adjust = move |seed_options: &mut A::Options| {
+                adjust::<A>(&options, seed_options);
+                set_shards(seed_options, shards);
             };
             let launcher =
                 |nodes, rng: &mut _| whole_node::launcher::<A>(nodes, rng, adjust.clone());
@@ -371,13 +372,14 @@ impl AlgorithmRun<'_> {
         let settings = self.settings.clone();
         let mut options = A::Options::default();
         adjust::<A>(self.options, &mut options);
-        let breaks = |kind: &FaultKind| A::outside(&options).contains(kind);
+        let is_outside_model = |kind: &FaultKind| A::outside(&options).contains(kind);
         // A variant may do without the assumptions, as the quorum mode of 3PC does.
-        let is_exempt = !self.options.is_empty() && !PARTITIONS.iter().any(breaks);
+        let is_exempt = !self.options.is_empty() && !PARTITIONS.iter().any(is_outside_model);
         let fails_outside = !A::EXPECTED.is_empty() && !is_exempt;
         if self.flags.faults.is_some() {
-            let outside = fails_outside && settings.faults.iter().any(breaks);
-            let assumptions = match outside {
+            let has_unmodelled_faults =
+                fails_outside && settings.faults.iter().any(is_outside_model);
+            let assumptions = match has_unmodelled_faults {
                 true => Assumptions::Outside,
                 false => Assumptions::Inside,
             };
@@ -387,12 +389,12 @@ impl AlgorithmRun<'_> {
         self.seeds_of::<A>(&settings, None, Assumptions::Inside);
         // A single seed is replayed without this second run, which needs `--faults`.
         if fails_outside && self.flags.seed.is_none() {
-            let outside = Settings {
+            let partition_settings = Settings {
                 faults: PARTITIONS.to_vec(),
                 ..settings
             };
-            let words = words_of(&PARTITIONS);
-            self.seeds_of::<A>(&outside, Some(&words), Assumptions::Outside);
+            let kind_names = words_of(&PARTITIONS);
+            self.seeds_of::<A>(&partition_settings, Some(&kind_names), Assumptions::Outside);
         }
     }
 }
@@ -406,9 +408,9 @@ impl AlgorithmRun<'_> {
     ) {
         let flags = self.flags;
         let faults = flags.faults.as_ref().map(|_| self.settings.faults.clone());
-        let words = faults.as_deref().map(words_of);
+        let kind_names = faults.as_deref().map(words_of);
         let mut tally = Tally::default();
-        tally.ask_for(faults.as_deref().unwrap_or_default());
+        tally.expect_kinds(faults.as_deref().unwrap_or_default());
         let settings = whole_node::Settings {
             nodes: flags.nodes,
             groups: flags.groups,
@@ -456,7 +458,7 @@ impl AlgorithmRun<'_> {
             true => Assumptions::Inside,
             false => Assumptions::Outside,
         };
-        let replay = |seed| self.replay(&title, words.as_deref(), seed);
+        let replay = |seed| self.replay(&title, kind_names.as_deref(), seed);
         let mut run = tally.finish(name, assumptions, spent, replay);
         run.whole_node = Some(WholeNode {
             simulated_seconds: simulated.as_secs_f64(),
@@ -518,14 +520,14 @@ mod tests {
         );
         for list in ["drop, kill", " Kill ,cut", "none"] {
             let kinds = kinds_of(Some(list)).expect(list);
-            let words = words_of(&kinds);
-            assert!(!words.contains(' '), "{words}");
-            assert_eq!(kinds_of(Some(&words)).expect("it reads back"), kinds);
+            let kind_names = words_of(&kinds);
+            assert!(!kind_names.contains(' '), "{kind_names}");
+            assert_eq!(kinds_of(Some(&kind_names)).expect("it reads back"), kinds);
         }
-        for (list, why) in [("drop,melt", "melt"), ("badcert", "needs real processes")] {
+        for (list, reason) in [("drop,melt", "melt"), ("badcert", "needs real processes")] {
             let error = kinds_of(Some(list)).expect_err(list);
             assert!(error.is::<crate::exit_status::Refusal>());
-            assert!(error.to_string().contains(why), "{error}");
+            assert!(error.to_string().contains(reason), "{error}");
         }
     }
 }

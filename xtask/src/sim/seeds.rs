@@ -22,9 +22,9 @@ pub(crate) fn each<T: Send>(
     seeds: Range<u64>,
     workers_max: usize,
     run: impl Fn(u64) -> T + Sync,
-    mut ended: impl FnMut(T),
+    mut on_result: impl FnMut(T),
 ) -> Duration {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let workers = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(seeds.start);
     let (results, outcomes) = mpsc::sync_channel(64);
@@ -46,19 +46,19 @@ pub(crate) fn each<T: Send>(
             });
         }
         drop(results);
-        outcomes.into_iter().for_each(&mut ended);
+        outcomes.into_iter().for_each(&mut on_result);
     });
     std::panic::set_hook(hook);
-    began.elapsed()
+    started_at.elapsed()
 }
 
 /// Adds a seed's run with an operator, if it has one, to its `plain` run. The result has the trace
 /// of the run that violated a property, or else those of both.
 pub(crate) fn and_operated(
     mut plain: Outcome,
-    operated: impl FnOnce() -> Option<(Outcome, Operated)>,
+    run_operated: impl FnOnce() -> Option<(Outcome, Operated)>,
 ) -> (Outcome, Option<Operated>) {
-    let Some((mut second, done)) = plain.violation.is_none().then(operated).flatten() else {
+    let Some((mut second, done)) = plain.violation.is_none().then(run_operated).flatten() else {
         return (plain, None);
     };
     if second.violation.is_some() {
@@ -67,12 +67,12 @@ pub(crate) fn and_operated(
     }
     plain.add(&second);
     if !second.trace.is_empty() {
-        let (nodes, drawn) = (second.nodes, second.drawn);
+        let (nodes, configuration) = (second.nodes, second.drawn);
         plain.trace.push(TraceEvent {
             at: Time::ZERO,
             node: NodeId(0),
             what: What::Note(format!(
-                "second run, with an operator: {nodes} nodes, {drawn}"
+                "second run, with an operator: {nodes} nodes, {configuration}"
             )),
         });
         plain.trace.append(&mut second.trace);
@@ -134,8 +134,8 @@ impl Tally {
     }
 
     /// Adds what the operator of one seed has done.
-    pub(crate) fn add_operated(&mut self, operated: Option<Operated>) {
-        self.add_procedures(operated.iter().flat_map(Operated::counts));
+    pub(crate) fn add_operated(&mut self, operator_stats: Option<Operated>) {
+        self.add_procedures(operator_stats.iter().flat_map(Operated::counts));
     }
 
     pub(crate) fn add_procedures(&mut self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
@@ -145,7 +145,7 @@ impl Tally {
     }
 
     /// These kinds of fault were asked for: they are counted even if none takes effect.
-    pub(crate) fn ask_for(&mut self, kinds: &[FaultKind]) {
+    pub(crate) fn expect_kinds(&mut self, kinds: &[FaultKind]) {
         for kind in kinds {
             self.faults.entry(kind.word().to_owned()).or_default();
         }
@@ -174,20 +174,20 @@ impl Tally {
             faults: self.faults,
             checks: self.checks,
             operator: self.operator,
-            violations: named(self.violations, &replay),
-            expected: named(self.expected, &replay),
+            violations: with_replay_commands(self.violations, &replay),
+            expected: with_replay_commands(self.expected, &replay),
         }
     }
 }
 
 /// Violations in the order of their seeds, each with the command that replays it.
-fn named(
-    mut found: Vec<(u64, consensus_core::Violation)>,
+fn with_replay_commands(
+    mut violations: Vec<(u64, consensus_core::Violation)>,
     replay: &impl Fn(u64) -> String,
 ) -> Vec<Violation> {
-    found.sort_by_key(|(seed, _)| *seed);
-    let found = found.into_iter();
-    found
+    violations.sort_by_key(|(seed, _)| *seed);
+    let violations = violations.into_iter();
+    violations
         .map(|(seed, violation)| Violation {
             seed,
             property: violation.property.to_owned(),
@@ -218,7 +218,7 @@ mod tests {
             format!("again {seed}")
         });
         assert_eq!((run.seeds, run.events), (100, 100));
-        let seeds: Vec<_> = run.violations.iter().map(|found| found.seed).collect();
+        let seeds: Vec<_> = run.violations.iter().map(|failure| failure.seed).collect();
         assert_eq!(seeds, [10, 20, 30, 40, 50, 60, 70, 80, 90, 100]);
         assert_eq!(run.violations[0].replay, "again 10");
     }
@@ -227,20 +227,20 @@ mod tests {
     fn faults_that_were_requested_and_never_injected_are_named() {
         let run = |injected: &[FaultKind]| {
             let mut tally = Tally::default();
-            tally.ask_for(&[FaultKind::Kill, FaultKind::Wipe]);
+            tally.expect_kinds(&[FaultKind::Kill, FaultKind::Wipe]);
             tally.add(Outcome {
                 faults: injected.iter().map(|kind| (*kind, 3)).collect(),
                 ..Outcome::default()
             });
             tally.finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new())
         };
-        let some = run(&[FaultKind::Kill]);
-        assert_eq!(some.never_injected(), ["wipe"]);
-        assert!(some.summary().contains("never injected: wipe"));
-        assert!(some.to_string().contains("faults injected  kill 3\n"));
-        assert!(!some.is_without_faults() && run(&[]).is_without_faults());
-        let none_asked_for =
+        let with_kills = run(&[FaultKind::Kill]);
+        assert_eq!(with_kills.never_injected(), ["wipe"]);
+        assert!(with_kills.summary().contains("never injected: wipe"));
+        assert!(with_kills.to_string().contains("faults injected  kill 3\n"));
+        assert!(!with_kills.is_without_faults() && run(&[]).is_without_faults());
+        let without_faults =
             Tally::default().finish("x", Assumptions::Inside, Duration::ZERO, |_| String::new());
-        assert!(!none_asked_for.is_without_faults());
+        assert!(!without_faults.is_without_faults());
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
     let signals = interrupt::Handler::install()?;
     Batch::check_disk(&specs)?;
     let directory = match &flags.out {
-        Some(given) => ReportDir::given(given)?,
+        Some(requested) => ReportDir::from_flag(requested)?,
         None => ReportDir::new()?,
     };
     eshowln!("seed {seed}");
@@ -42,7 +42,7 @@ pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Resul
         run(&batches, &hosts, &command, &directory.path, flags.json).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
-    signals.run_then(work, shells.clone().ended())
+    signals.run_then(work, shells.clone().wait_for_exit())
 }
 
 /// Plans all runs first, so that a mistake does not surface after minutes of measuring.
@@ -52,10 +52,10 @@ fn plan(
     seed: u64,
     catalogue: Catalogue,
 ) -> anyhow::Result<Vec<(&'static Question, Batch)>> {
-    let is_asked = |q: &&Question| flags.names.is_empty() || flags.names.contains(&q.study);
+    let is_selected = |q: &&Question| flags.names.is_empty() || flags.names.contains(&q.study);
     let selected = catalogue.variants(&flags.algorithm, Defaults::Keep)?;
     let (mut batches, mut skipped) = (Vec::new(), Vec::new());
-    for question in QUESTIONS.iter().filter(is_asked) {
+    for question in QUESTIONS.iter().filter(is_selected) {
         match &question.commands(flags, &selected, hosts.len())?[..] {
             [] => skipped.push(question.name),
             commands => batches.push((question, Batch::new(commands, hosts, seed, catalogue)?)),
@@ -85,14 +85,14 @@ async fn run(
     json: bool,
 ) -> anyhow::Result<u8> {
     let total: usize = batches.iter().map(|(_, batch)| batch.runs()).sum();
-    let (began, mut finished, mut sections) = (Instant::now(), 0, Vec::new());
+    let (started_at, mut finished, mut sections) = (Instant::now(), 0, Vec::new());
     let mut written = Ok(());
     for (question, batch) in batches {
         let (runs, seconds) = (batch.runs(), batch.load_time().as_secs());
         eshowln!("{}: {runs} runs, {seconds} s under load", question.title);
         let position = || {
             finished += 1;
-            let elapsed = began.elapsed().as_secs();
+            let elapsed = started_at.elapsed().as_secs();
             format!("[{finished}/{total}, {}:{:02}]", elapsed / 60, elapsed % 60)
         };
         let report = batch.run(hosts, position).await;
@@ -147,10 +147,10 @@ mod tests {
     use std::time::Duration;
 
     fn planned(line: &str) -> Vec<(&'static Question, Batch)> {
-        let words = ["xtask", "study"]
+        let args = ["xtask", "study"]
             .into_iter()
             .chain(line.split_whitespace());
-        let Command::Study(flags) = Arguments::parse_from(words).command else {
+        let Command::Study(flags) = Arguments::parse_from(args).command else {
             unreachable!("the command is `study`");
         };
         let hosts = flags.hosts.as_deref().map(cluster::read_hosts).transpose();

@@ -185,8 +185,8 @@ impl Question {
             let name = variant.to_string();
             let prepared = self.variants.split(',');
             let prepared = prepared.filter(|row| row.split(':').next() == Some(name.as_str()));
-            let own = Some(name.as_str()).filter(|name| !NAMES.contains(name));
-            for row in prepared.chain(own).map(str::to_owned) {
+            let custom = Some(name.as_str()).filter(|name| !NAMES.contains(name));
+            for row in prepared.chain(custom).map(str::to_owned) {
                 if !rows.contains(&row) {
                     rows.push(row);
                 }
@@ -226,8 +226,8 @@ impl Question {
 fn kills(duration_ms: u64) -> impl Iterator<Item = String> {
     let first = FIRST_KILL_MS.min(duration_ms / 4);
     (0..(duration_ms / KILL_INTERVAL_MS).max(1)).map(move |index| {
-        let at = first + index * KILL_INTERVAL_MS;
-        format!("--fault=kill:leader@{at}ms+{DOWNTIME_MS}ms")
+        let offset_ms = first + index * KILL_INTERVAL_MS;
+        format!("--fault=kill:leader@{offset_ms}ms+{DOWNTIME_MS}ms")
     })
 }
 
@@ -247,9 +247,9 @@ fn locations(study: &StudyFlags, hosts: usize) -> anyhow::Result<Vec<String>> {
         }
     };
     let nodes_at = |list: &str| format!("--nodes-at={list}");
-    let mut given = vec![file.clone()];
-    given.extend(study.nodes_at.as_deref().map(nodes_at));
-    let regions = Batch::best_region_first(&given)?;
+    let mut files = vec![file.clone()];
+    files.extend(study.nodes_at.as_deref().map(nodes_at));
+    let regions = Batch::best_region_first(&files)?;
     Ok(vec![
         file,
         nodes_at(&regions.join(",")),

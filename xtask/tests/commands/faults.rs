@@ -9,9 +9,9 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-fn line(more: &str, directory: &TestDir) -> Vec<String> {
+fn line(extra_args: &str, directory: &TestDir) -> Vec<String> {
     let line = format!(
-        "cluster --algorithm raft --warmup 0 --clients 2 --keys 10 --json {more} --out {}",
+        "cluster --algorithm raft --warmup 0 --clients 2 --keys 10 --json {extra_args} --out {}",
         directory.text()
     );
     line.split_whitespace().map(str::to_owned).collect()
@@ -23,18 +23,18 @@ fn run_of(output: &Output) -> Value {
 }
 
 /// Process ids and states of the nodes whose command lines contain a text.
-pub(super) fn processes(named: &str) -> Vec<(Pid, String)> {
+pub(super) fn processes(pattern: &str) -> Vec<(Pid, String)> {
     let entries = fs::read_dir("/proc").expect("this is Linux").flatten();
-    let found = entries.filter_map(|entry| {
+    let matching = entries.filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let line = fs::read(entry.path().join("cmdline")).ok()?;
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
         let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
         let state = stat.rsplit_once(") ")?.1.split(' ').next()?.to_owned();
-        (line.contains(" node --config ") && line.contains(named))
+        (line.contains(" node --config ") && line.contains(pattern))
             .then_some((Pid::from_raw(pid)?, state))
     });
-    found.collect()
+    matching.collect()
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn faults_of_one_node_do_not_end_or_hinder_each_other() {
     assert!(!reasons.contains("broke off"), "{reasons}");
     assert_eq!(run["faults"][2]["node"], 2, "{run}");
     for node in [1, 2] {
-        let never = format!("never injected: node {node} synced too rarely");
-        assert!(reasons.contains(&never), "{reasons}");
+        let expected = format!("never injected: node {node} synced too rarely");
+        assert!(reasons.contains(&expected), "{reasons}");
     }
 }
 
@@ -75,13 +75,13 @@ fn a_fault_whose_target_is_down_has_no_outage() {
     let line = line(faults, &directory);
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
     let run = run_of(&output);
-    let again = &run["faults"][1];
-    let detail = again["detail"].as_str();
+    let second_fault = &run["faults"][1];
+    let detail = second_fault["detail"].as_str();
     assert_eq!(
         detail,
         Some("it was never injected: its target did not run")
     );
-    assert!(again["outage_ms"].is_null(), "{again}");
+    assert!(second_fault["outage_ms"].is_null(), "{second_fault}");
 }
 
 /// A paused process does not respond, and a restarted one knows nothing of earlier faults.
@@ -102,13 +102,13 @@ fn faults_of_a_node_that_is_stopped_or_gone_do_not_end_the_run() {
     let output = xtask(&line.iter().map(String::as_str).collect::<Vec<_>>());
     let reasons = run_of(&output)["verdict"]["reasons"].to_string();
     assert!(!reasons.contains("broke off"), "{reasons}");
-    for never in [
+    for expected in [
         "node 1 was stopped before",
         "node 2 synced too rarely",
         "node 3 exited before it reported",
     ] {
         assert!(
-            reasons.contains(&format!("never injected: {never}")),
+            reasons.contains(&format!("never injected: {expected}")),
             "{reasons}"
         );
     }
@@ -131,27 +131,31 @@ fn an_unexpected_node_exit_aborts_the_run() {
     kill_process(pid, Signal::KILL).expect("it runs");
     let output = running.wait_with_output().expect("it exits");
     assert_eq!(output.status.code(), Some(1));
-    let said = text(&output.stderr);
-    assert!(said.contains("node 3 was ended by signal 9"), "{said}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("node 3 was ended by signal 9"), "{stderr}");
 }
 
 /// The run is over after two seconds, and the pause long after this test has failed.
 #[test]
 fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
     let directory = TestDir::new();
-    let more = "--duration 2s --fault pause:3@100ms+5min";
-    let said = directory.path().join("said");
-    let file = fs::File::create(&said).expect("the test directory is writable");
+    let extra_args = "--duration 2s --fault pause:3@100ms+5min";
+    let stderr_file = directory.path().join("said");
+    let file = fs::File::create(&stderr_file).expect("the test directory is writable");
     let running = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(line(more, &directory))
+        .args(line(extra_args, &directory))
         .stdout(file.try_clone().expect("it is open"))
         .stderr(file)
         .spawn();
     let running = std::cell::RefCell::new(running.expect("it can be run"));
     let status = || running.borrow_mut().try_wait().expect("it is ours");
     block_until("the command exits", || status().is_some());
-    let said = fs::read_to_string(said).expect("it is text");
-    assert_eq!(status().and_then(|status| status.code()), Some(0), "{said}");
+    let stderr = fs::read_to_string(stderr_file).expect("it is text");
+    assert_eq!(
+        status().and_then(|status| status.code()),
+        Some(0),
+        "{stderr}"
+    );
     let report = fs::read(directory.path().join("report.json")).expect("it was written");
     let report: Value = serde_json::from_slice(&report).expect("it is JSON");
     assert_eq!(report["runs"][0]["faults"][0]["node"], 3, "{report}");
@@ -162,25 +166,29 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
 #[test]
 fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
     let directory = TestDir::new();
-    let [hosts, far] = ["hosts", "far"].map(|name| directory.path().join(name));
-    // As with ssh, the command there has a session of its own, and outlives the process that is killed here.
+    let [hosts, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
+    // Like a command run by ssh, the remote command gets its own session and outlives the local
+    // process.
     let ssh = directory.ssh("setsid sh -c \"$2\"\nexit $?");
     let program = directory.program();
-    let place = format!("127.0.0.1 folder={} program={program}\n", far.display());
-    fs::write(&hosts, place).expect("the test directory is writable");
-    let more = format!(
+    let hosts_line = format!(
+        "127.0.0.1 folder={} program={program}\n",
+        remote_dir.display()
+    );
+    fs::write(&hosts, hosts_line).expect("the test directory is writable");
+    let extra_args = format!(
         "--rate 10 --duration 600 --fault pause:2@0s+500s --hosts {} --ssh {}",
         hosts.display(),
         ssh.display()
     );
     let running = Command::new(&program)
-        .args(line(&more, &directory))
+        .args(line(&extra_args, &directory))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
     let running = running.expect("it can be run");
-    let far = far.to_str().expect("the path is text");
-    let is_stopped = || processes(far).iter().any(|(_, state)| state == "T");
+    let remote_dir = remote_dir.to_str().expect("the path is text");
+    let is_stopped = || processes(remote_dir).iter().any(|(_, state)| state == "T");
     block_until("node 2 is stopped", is_stopped);
     let pid = Pid::from_child(&running);
     kill_process(pid, Signal::INT).expect("it runs");
@@ -188,11 +196,11 @@ fn an_interruption_ends_the_load_and_stopped_nodes_far_away() {
     let status = || running.borrow_mut().try_wait().expect("it is ours");
     block_until("the command exits", || status().is_some());
     assert_eq!(status().and_then(|status| status.code()), Some(130));
-    let left = processes(far);
-    for (pid, _) in &left {
+    let leftovers = processes(remote_dir);
+    for (pid, _) in &leftovers {
         kill_process(*pid, Signal::KILL).expect("it is ours");
     }
-    assert!(left.is_empty(), "{left:?}");
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
 /// Two-phase commit blocks: no survivor may decide without the coordinator.

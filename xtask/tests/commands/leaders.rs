@@ -19,7 +19,7 @@ fn runs(line: &str) -> Vec<Value> {
     algorithms.collect()
 }
 
-/// On uneven links the place of the leader decides the latency.
+/// On uneven links the leader's location determines the latency.
 #[test]
 fn node_1_leads_in_every_run() {
     // Keep a busy machine from causing spurious elections.

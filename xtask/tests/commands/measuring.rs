@@ -78,7 +78,7 @@ fn an_operation_that_is_rejected_every_time_ends_the_run_with_the_nodes_reason()
         stderr.contains("values of 2097152 bytes are rejected"),
         "{stderr}"
     );
-    // Without a run in the report `compare` would not miss it.
+    // The report must contain the run, so that `compare` sees the failure.
     let run = run_of(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
     assert!(run["throughput_ops"].is_null(), "{run}");
@@ -121,7 +121,7 @@ fn a_node_that_writes_nothing_has_no_write_that_could_be_torn() {
 }
 
 #[test]
-fn a_page_stays_whole_when_its_disk_is_full() {
+fn a_page_stays_intact_when_its_disk_is_full() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
     fs::write(directory.path().join("report.json"), sample).expect("there is room");
@@ -463,7 +463,8 @@ fn an_interrupted_measurement_keeps_the_runs_that_have_ended() {
     assert!(!directory.path().join("unfinished.html").exists());
 }
 
-/// Two of three nodes serve, and their figures counted as those of three.
+/// Regression test: only two of three nodes served, and their figures were reported as those of
+/// three nodes.
 #[test]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
     let directory = TestDir::new();

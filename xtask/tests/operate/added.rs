@@ -1,25 +1,29 @@
 //! Nodes that were added after bootstrap, and that no file lists.
 
-use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
+use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses};
 use std::{fs, path::Path, time::Instant};
 
 const CONFIG: [&str; 2] = ["--config", "old/node-1.toml"];
 
-/// Has a node lead a group. One that has just started may not be connected yet.
-fn lead(directory: &TestDir, node: &str, more: &[&str]) {
-    let until = Instant::now() + PATIENCE;
-    let words = [&["members", "--lead", node], more, &CONFIG].concat();
-    while !directory.run(&words).status.success() {
-        assert!(Instant::now() < until, "node {node} never led: {more:?}");
+/// Transfers a group's leadership to `node`. Retries, because a node that has just started may not
+/// be connected yet.
+fn lead(directory: &TestDir, node: &str, extra_args: &[&str]) {
+    let until = Instant::now() + TIMEOUT;
+    let args = [&["members", "--lead", node], extra_args, &CONFIG].concat();
+    while !directory.run(&args).status.success() {
+        assert!(
+            Instant::now() < until,
+            "node {node} never led: {extra_args:?}"
+        );
     }
 }
 
-/// Its directory has no files of the nodes that the first operator has added.
+/// The second operator's directory has no files for the nodes that the first operator has added.
 #[test]
 fn a_second_operator_adds_another_node_and_removes_none() {
     let directory = TestDir::new("second-operator");
-    let mut cluster = Cluster::found_groups(&directory, 3);
-    let at = cluster.add_node(&directory, 4);
+    let mut cluster = Cluster::bootstrap_groups(&directory, 3);
+    let address = cluster.add_node(&directory, 4);
     let second = directory.0.join("second");
     fs::create_dir(&second).unwrap();
     for name in [
@@ -31,15 +35,24 @@ fn a_second_operator_adds_another_node_and_removes_none() {
     ] {
         fs::copy(cluster.dir.join(name), second.join(name)).unwrap();
     }
-    let add = |status, at: &str| {
-        let words = ["members", "--config", "second/node-1.toml", "--add", at];
-        directory.ended(status, &words)
+    let add = |status, address: &str| {
+        let args = [
+            "members",
+            "--config",
+            "second/node-1.toml",
+            "--add",
+            address,
+        ];
+        directory.expect_exit(status, &args)
     };
-    let said = add(0, &places(1)[0].to_string());
-    assert!(said.contains("node 5 belongs to all 3 groups"), "{said}");
+    let output = add(0, &free_addresses(1)[0].to_string());
+    assert!(
+        output.contains("node 5 belongs to all 3 groups"),
+        "{output}"
+    );
     // A second node at one address could never be reached.
-    let said = add(2, &at);
-    assert!(said.contains("with `--remove 4`"), "{said}");
+    let output = add(2, &address);
+    assert!(output.contains("with `--remove 4`"), "{output}");
     for group in ["1", "2", "3"] {
         lead(&directory, "4", &["--group", group]);
     }
@@ -48,13 +61,13 @@ fn a_second_operator_adds_another_node_and_removes_none() {
 #[test]
 fn an_interrupted_add_resumes_with_the_same_node() {
     let directory = TestDir::new("add-again");
-    let cluster = Cluster::found_groups(&directory, 3);
-    let members = |words: &[&str]| directory.ended(0, &[&["members"], words, &CONFIG].concat());
-    let at = places(1)[0].to_string();
-    let first = members(&["--add", &at]);
-    // As if the command had been interrupted before the last group.
+    let cluster = Cluster::bootstrap_groups(&directory, 3);
+    let members = |args: &[&str]| directory.expect_exit(0, &[&["members"], args, &CONFIG].concat());
+    let address = free_addresses(1)[0].to_string();
+    let first = members(&["--add", &address]);
+    // Simulate an interruption before the last group.
     members(&["--remove", "4", "--group", "3"]);
-    assert_eq!(members(&["--add", &at]), first);
+    assert_eq!(members(&["--add", &address]), first);
     assert!(!cluster.config(5).exists(), "a member that never runs");
     members(&["--remove", "4", "--group", "3"]);
 }
@@ -62,48 +75,48 @@ fn an_interrupted_add_resumes_with_the_same_node() {
 #[test]
 fn clients_find_an_added_node_at_its_new_address() {
     let directory = TestDir::new("moved");
-    let mut cluster = Cluster::found(&directory, "raft");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
     let old = cluster.add_node(&directory, 4);
     cluster.stop_node(4);
-    let new = places(1)[0].to_string();
+    let new = free_addresses(1)[0].to_string();
     let file = cluster.config(4);
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace(&old, &new)).unwrap();
     let move_to = |status, node: u16, to: &str| {
         let moved = format!("{node}={to}");
-        directory.ended(
+        directory.expect_exit(
             status,
             &[&["members", "--move", &moved], &CONFIG[..]].concat(),
         )
     };
     // Another node's address, given by mistake, would cut clients off once node 4 leads. That node
     // may be down.
-    let other = cluster.places[2].to_string();
+    let other = cluster.addresses[2].to_string();
     cluster.stop_node(3);
-    let said = move_to(2, 4, &other);
-    assert!(said.contains("node 3 has the address"), "{said}");
+    let output = move_to(2, 4, &other);
+    assert!(output.contains("node 3 has the address"), "{output}");
     cluster.start_node(3, Path::new(crate::program()));
-    let said = move_to(2, 2, &new);
-    assert!(said.contains("node 2 is an initial member"), "{said}");
-    // It may be moved before it is started.
-    let said = move_to(0, 4, &new);
-    assert!(said.contains(&format!("node 4 is at {new}")), "{said}");
+    let output = move_to(2, 2, &new);
+    assert!(output.contains("node 2 is an initial member"), "{output}");
+    // A node's address may be changed before the node starts.
+    let output = move_to(0, 4, &new);
+    assert!(output.contains(&format!("node 4 is at {new}")), "{output}");
     cluster.start_node(4, Path::new(crate::program()));
     move_to(0, 4, &new);
     lead(&directory, "4", &[]);
-    directory.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
+    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
 }
 
-/// The entry of the removed one has to stay in every file.
+/// The removed member's entry must stay in every configuration file.
 #[test]
 fn an_initial_member_moves_to_the_address_of_a_removed_one() {
     let directory = TestDir::new("moved-founder");
-    let mut cluster = Cluster::found(&directory, "raft");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
     let removed = ["members", "--remove", "3"];
-    directory.ended(0, &[&removed[..], &CONFIG].concat());
+    directory.expect_exit(0, &[&removed[..], &CONFIG].concat());
     cluster.stop_node(3);
     cluster.stop_node(2);
-    let [from, to] = [1, 2].map(|place| cluster.places[place].to_string());
+    let [from, to] = [1, 2].map(|index| cluster.addresses[index].to_string());
     for node in [1, 2] {
         let file = cluster.config(node);
         let text = fs::read_to_string(&file).unwrap();
@@ -111,16 +124,16 @@ fn an_initial_member_moves_to_the_address_of_a_removed_one() {
     }
     cluster.hang_up();
     cluster.start_node(2, Path::new(crate::program()));
-    // Both have to vote for it.
-    directory.ended(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
-    directory.ended(0, &[&["inspect"], &CONFIG[..]].concat());
+    // This write needs both remaining nodes.
+    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG[..]].concat());
+    directory.expect_exit(0, &[&["inspect"], &CONFIG[..]].concat());
 }
 
-/// Its `--rejoin` was interrupted, and it was then started normally.
+/// The node's `--rejoin` was interrupted, and the node was then started normally.
 #[test]
 fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
     let directory = TestDir::new("rejoin-cut-off");
-    let mut cluster = Cluster::found_groups(&directory, 2);
+    let mut cluster = Cluster::bootstrap_groups(&directory, 2);
     for group in ["1", "2"] {
         lead(&directory, "1", &["--group", group]);
     }
@@ -131,9 +144,9 @@ fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
     let lines = text.lines().filter(|line| !line.starts_with("disk = "));
     let lines: Vec<_> = ["joins = \"new\""].into_iter().chain(lines).collect();
     fs::write(&file, lines.join("\n")).unwrap();
-    directory.ended(0, &["node", "--config", "old/node-3.toml", "--format"]);
+    directory.expect_exit(0, &["node", "--config", "old/node-3.toml", "--format"]);
     cluster.start_node(3, Path::new(crate::program()));
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let output = directory.run(&[&["inspect"], &CONFIG[..]].concat());
         let table = String::from_utf8(output.stdout).unwrap();
@@ -142,21 +155,21 @@ fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
         }
         assert!(Instant::now() < until, "{table}");
     }
-    let said = directory.ended(2, &[&["members", "--promote", "3"], &CONFIG[..]].concat());
-    assert!(said.contains("repeat `node --rejoin`"), "{said}");
+    let message = directory.expect_exit(2, &[&["members", "--promote", "3"], &CONFIG[..]].concat());
+    assert!(message.contains("repeat `node --rejoin`"), "{message}");
 }
 
 /// The node's file lists only the initial members.
 #[test]
 fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
     let directory = TestDir::new("rejoin-replaced");
-    let mut cluster = Cluster::found(&directory, "raft");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
     for node in 4..=6 {
         cluster.add_node(&directory, node);
     }
     for node in ["1", "2", "3"] {
         let remove = ["members", "--config", "old/node-5.toml", "--remove", node];
-        directory.ended(0, &remove);
+        directory.expect_exit(0, &remove);
         cluster.stop_node(node.parse().unwrap());
     }
     cluster.kill_node(4);
@@ -165,43 +178,45 @@ fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
     cluster.until_logged(4, "votes again");
 }
 
-/// Its file lists no other node: all were added. An old copy of the file lacks those that `--rejoin` has written there.
+/// The initial member's file lists no peers, because all were added later. An old copy of the file
+/// lacks the peers that `--rejoin` has written there.
 #[test]
 fn the_only_initial_member_rejoins() {
     for groups in [1, 2] {
         let directory = TestDir::new("rejoin-alone");
-        let places = places(1);
-        directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+        let addresses = free_addresses(1);
+        directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
         let file = directory.0.join("old/node-1.toml");
         let text = fs::read_to_string(&file).unwrap();
         let older = format!("groups = {groups}\n{text}");
         fs::write(&file, &older).unwrap();
-        let mut cluster = Cluster::start(directory.0.join("old"), places);
+        let mut cluster = Cluster::start(directory.0.join("old"), addresses);
         let [two, three] = [2, 3].map(|node| cluster.add_node(&directory, node));
         cluster.kill_node(1);
         fs::remove_dir_all(cluster.dir.join("data-1")).unwrap();
         cluster.rejoin_node(1);
         cluster.until_logged(1, "votes again");
         let check = [&["node", "--check"], &CONFIG[..]].concat();
-        directory.ended(0, &check);
+        directory.expect_exit(0, &check);
 
         let newer = fs::read_to_string(&file).unwrap();
         fs::write(&file, &older).unwrap();
         cluster.hang_up();
         cluster.until_logged(1, &format!("change of node 2 ({two}), 3 ({three})"));
         cluster.stop_node(1);
-        let said = directory.ended(2, &check);
-        let (_, unlisted) = said
+        let output = directory.expect_exit(2, &check);
+        let (_, unlisted) = output
             .split_once("a [[peer]] with the address of each")
             .unwrap();
-        assert_eq!(unlisted.trim(), "of these: node 2, node 3", "{said}");
-        let is_named = |line: &&str| line.starts_with("joins = ") || line.starts_with("disk = ");
-        let mut lines: Vec<_> = said.split('`').filter(is_named).collect();
-        lines.extend(older.lines().filter(|line| !is_named(line)));
+        assert_eq!(unlisted.trim(), "of these: node 2, node 3", "{output}");
+        let is_rejoin_line =
+            |line: &&str| line.starts_with("joins = ") || line.starts_with("disk = ");
+        let mut lines: Vec<_> = output.split('`').filter(is_rejoin_line).collect();
+        lines.extend(older.lines().filter(|line| !is_rejoin_line(line)));
         let added = newer.match_indices("[[peer]]").nth(1).unwrap().0;
         lines.push(&newer[added..]);
         fs::write(&file, lines.join("\n")).unwrap();
-        directory.ended(0, &check);
+        directory.expect_exit(0, &check);
         cluster.start_node(1, Path::new(crate::program()));
         lead(&directory, "1", &["--group", "1"][..2 * (groups - 1)]);
     }
@@ -210,7 +225,7 @@ fn the_only_initial_member_rejoins() {
 #[test]
 fn added_nodes_are_shown_without_a_majority_too() {
     let directory = TestDir::new("inspect-minority");
-    let mut cluster = Cluster::found_groups(&directory, 2);
+    let mut cluster = Cluster::bootstrap_groups(&directory, 2);
     cluster.add_node(&directory, 4);
     cluster.add_node(&directory, 5);
     for node in [1, 2, 4] {
@@ -228,51 +243,52 @@ fn added_nodes_are_shown_without_a_majority_too() {
 #[test]
 fn a_rejected_add_leaves_no_files() {
     let directory = TestDir::new("add-refused");
-    let cluster = Cluster::found(&directory, "raft");
-    let add = |status, at: &str| {
-        let words = [&["members", "--add", at], &CONFIG[..]].concat();
-        directory.ended(status, &words)
+    let cluster = Cluster::bootstrap(&directory, "raft");
+    let add = |status, address: &str| {
+        let args = [&["members", "--add", address], &CONFIG[..]].concat();
+        directory.expect_exit(status, &args)
     };
     // A group's log holds no addresses for its initial members.
-    let said = add(2, &cluster.places[2].to_string());
-    assert!(said.contains("node 3 has the address"), "{said}");
+    let output = add(2, &cluster.addresses[2].to_string());
+    assert!(output.contains("node 3 has the address"), "{output}");
     assert!(!cluster.config(4).exists());
 
     // Nothing can be written in place of a directory, nor on a full disk.
-    let at = places(1)[0].to_string();
-    let in_the_way = cluster.dir.join("node-4.toml.new");
-    fs::create_dir(&in_the_way).unwrap();
-    let said = add(2, &at);
-    assert!(said.contains("node-4.toml"), "{said}");
+    let address = free_addresses(1)[0].to_string();
+    let obstacle = cluster.dir.join("node-4.toml.new");
+    fs::create_dir(&obstacle).unwrap();
+    let output = add(2, &address);
+    assert!(output.contains("node-4.toml"), "{output}");
     for name in ["data-4", "node-4.pem", "node-4.key"] {
         assert!(!cluster.dir.join(name).exists(), "{name} is left");
     }
-    fs::remove_dir(&in_the_way).unwrap();
+    fs::remove_dir(&obstacle).unwrap();
     assert!(
-        add(0, &at).starts_with("node 4 belongs"),
+        add(0, &address).starts_with("node 4 belongs"),
         "the number is free"
     );
 }
 
-/// Clients outside reach it by that name alone, and its own file has where it listens.
+/// External clients reach the node only by its host name, while its own file has only the listen
+/// address.
 #[test]
 fn a_node_that_rejoins_keeps_the_address_that_its_group_knows() {
     let directory = TestDir::new("rejoin-moved");
-    let mut cluster = Cluster::found(&directory, "raft");
-    let at = cluster.add_node(&directory, 4);
-    let named = at.replace("127.0.0.1", "localhost");
-    let moved = format!("4={named}");
-    directory.ended(0, &[&["members", "--move", &moved], &CONFIG[..]].concat());
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
+    let address = cluster.add_node(&directory, 4);
+    let host_name = address.replace("127.0.0.1", "localhost");
+    let moved = format!("4={host_name}");
+    directory.expect_exit(0, &[&["members", "--move", &moved], &CONFIG[..]].concat());
     cluster.kill_node(4);
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);
     cluster.until_logged(4, "votes again");
-    let status = directory.ended(0, &[&["inspect", "--json"], &CONFIG[..]].concat());
+    let status = directory.expect_exit(0, &[&["inspect", "--json"], &CONFIG[..]].concat());
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-    // Node 4 may not have heard yet that it votes.
+    // Node 4 may not have learned of its promotion yet.
     let mut members = ["voters", "learners"]
         .into_iter()
         .flat_map(|kind| status["4"]["members"][kind].as_array().unwrap());
     let four = members.find(|member| member["node"] == 4).unwrap();
-    assert_eq!(four["address"], named[..]);
+    assert_eq!(four["address"], host_name[..]);
 }

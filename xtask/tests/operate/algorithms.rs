@@ -1,6 +1,7 @@
-//! Each operator command against each algorithm of the server: it works, or says why not.
+//! Runs each operator command against each algorithm of the server. The command must succeed or
+//! explain its rejection.
 
-use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
+use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses};
 use consensus_core::{
     ClientId, Sequence, kv,
     service::{Answer, Refusal},
@@ -45,32 +46,37 @@ const WHILE_STOPPED: &[Row] = &[
 ];
 
 fn check(kind: &str) {
-    let (directory, addresses) = (TestDir::new(kind), places(2));
-    let (own, spare) = (listed(&addresses[..1]), listed(&addresses[1..]));
-    let is_among = |kinds: &str| kinds.split(' ').any(|each| each == kind);
+    let (directory, addresses) = (TestDir::new(kind), free_addresses(2));
+    let (own_address, spare_address) = (
+        join_addresses(&addresses[..1]),
+        join_addresses(&addresses[1..]),
+    );
+    let includes_kind = |kinds: &str| kinds.split(' ').any(|candidate| candidate == kind);
     let run = |(command, rejections): &Row| {
         let command = command.replace("CONFIG", "--config old/node-1.toml");
-        let command = command.replace("OWN", &own).replace("SPARE", &spare);
-        let rejection = rejections.iter().find(|(kinds, _)| is_among(kinds));
+        let command = command
+            .replace("OWN", &own_address)
+            .replace("SPARE", &spare_address);
+        let rejection = rejections.iter().find(|(kinds, _)| includes_kind(kinds));
         let (status, expected) = rejection.map_or((0, ""), |(_, reason)| (2, reason));
-        let output = directory.ended(status, &command.split(' ').collect::<Vec<_>>());
+        let output = directory.expect_exit(status, &command.split(' ').collect::<Vec<_>>());
         assert!(output.contains(expected), "{command}: {output}");
     };
     let (flag, value) = match kind {
         "shards" => ("--shards", "2"),
         _ => ("--algorithm", kind),
     };
-    directory.ended(0, &["init", "old", "--at", &own, flag, value]);
+    directory.expect_exit(0, &["init", "old", "--at", &own_address, flag, value]);
     let mut cluster = Cluster::start(directory.0.join("old"), addresses[..1].to_vec());
     let (inspect, deadline) = (
         ["inspect", "--config", "old/node-1.toml"],
-        Instant::now() + PATIENCE,
+        Instant::now() + TIMEOUT,
     );
     while !directory.run(&inspect).status.success() {
         assert!(Instant::now() < deadline, "the node does not start");
     }
     WHILE_RUNNING.iter().for_each(run);
-    if is_among(LOGS) {
+    if includes_kind(LOGS) {
         run(&("members --remove 2 CONFIG", &[]));
     }
     cluster.stop_node(1);
@@ -88,7 +94,7 @@ fn check(kind: &str) {
         &["node", "--config", "old/node-1.toml"],
     ] {
         let error = String::from_utf8(directory.run(command).stderr).unwrap();
-        assert_eq!(error.contains("rejoin"), !is_among(FIXED), "{error}");
+        assert_eq!(error.contains("rejoin"), !includes_kind(FIXED), "{error}");
     }
 }
 
@@ -107,13 +113,13 @@ each_command_works_or_says_why_not!(paxos, multipaxos, raft, twophase, threephas
 fn no_command_creates_more_members_than_a_group_can_have() {
     let directory = TestDir::new("too-many");
     let addresses: Vec<_> = (1..=65).map(|port| format!("127.0.0.1:{port}")).collect();
-    let (too_many, most) = (addresses.join(","), addresses[..64].join(","));
+    let (too_many, largest_allowed) = (addresses.join(","), addresses[..64].join(","));
     for command in [&["init"][..], &["recover", "data", "--into"]] {
-        let error = directory.ended(2, &[command, &["new", "--at", &too_many]].concat());
+        let error = directory.expect_exit(2, &[command, &["new", "--at", &too_many]].concat());
         assert!(error.contains("at most 64"), "{error}");
-        assert_eq!(directory.named("new"), 0);
+        assert_eq!(directory.count_with_prefix("new"), 0);
     }
-    directory.ended(0, &["init", "new", "--at", &most]);
+    directory.expect_exit(0, &["init", "new", "--at", &largest_allowed]);
 }
 
 /// Every node of these services accepts calls, so a client would otherwise wait at the isolated one.
@@ -128,10 +134,10 @@ async fn a_node_without_peers_rejects_a_write_definitely() {
         ),
     ] {
         let directory = TestDir::new(&format!("isolated-{algorithm}"));
-        let mut cluster = Cluster::found_with(&directory, algorithm, line);
+        let mut cluster = Cluster::bootstrap_with(&directory, algorithm, line);
         let mut sequence = 0;
         let mut write_until = async |cluster: &Cluster, is_executed: bool| {
-            let (client, deadline) = (cluster.client("client"), Instant::now() + PATIENCE);
+            let (client, deadline) = (cluster.client("client"), Instant::now() + TIMEOUT);
             loop {
                 sequence += 1;
                 let timeout = Duration::from_millis(1_500);
@@ -156,7 +162,7 @@ async fn a_node_without_peers_rejects_a_write_definitely() {
         cluster.kill_node(1);
         cluster.start_node(1, crate::program().as_ref());
         let operator = cluster.client("operator");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while super::cluster::inspect(&operator, 1).await.is_none() {
             assert!(Instant::now() < deadline, "node 1 does not restart");
         }

@@ -1,6 +1,6 @@
 //! Backups under load, and restores into new clusters of different sizes.
 
-use super::cluster::{Cluster, Load, PATIENCE, TestDir, call, keys, listed, places};
+use super::cluster::{Cluster, Load, TIMEOUT, TestDir, call, free_addresses, join_addresses, keys};
 use bytes::Bytes;
 use consensus_core::{ClientId, contract::register::Version, kv};
 use net_quic::{
@@ -17,7 +17,7 @@ use std::{
     sync::atomic::Ordering::SeqCst,
 };
 
-const CUSTOMER: ClientId = ClientId(77);
+const CLIENT_ID: ClientId = ClientId(77);
 
 /// An operation whose result differs if it is executed twice, because the key then already has a
 /// version.
@@ -31,20 +31,20 @@ fn once() -> Option<kv::Operation> {
 
 async fn backed_up_and_restored(algorithm: &str, other: &str) {
     let directory = TestDir::new(&format!("backup-{algorithm}"));
-    let mut old = Cluster::found(&directory, algorithm);
+    let mut old = Cluster::bootstrap(&directory, algorithm);
     let client = old.client("client");
-    call(&client, CUSTOMER, 0, None).await;
-    let done = call(&client, CUSTOMER, 1, once()).await;
+    call(&client, CLIENT_ID, 0, None).await;
+    let done = call(&client, CLIENT_ID, 1, once()).await;
     let load = Load::start(old.client("client"));
-    load.more(200).await;
+    load.wait_for_writes(200).await;
     let acknowledged = load.written.load(SeqCst);
     let backup = |file: &str| {
-        let words = ["backup", file, "--config", "old/node-1.toml"];
-        directory.ended(0, &words)
+        let args = ["backup", file, "--config", "old/node-1.toml"];
+        directory.expect_exit(0, &args)
     };
-    let said = tokio::task::block_in_place(|| backup("state.backup"));
-    assert!(said.contains("is whole"), "{said}");
-    load.more(50).await;
+    let output = tokio::task::block_in_place(|| backup("state.backup"));
+    assert!(output.contains("is whole"), "{output}");
+    load.wait_for_writes(50).await;
     let written = load.end().await;
     // The cluster keeps serving, and a later backup succeeds too. It is written through a symlink
     // to another disk.
@@ -56,60 +56,73 @@ async fn backed_up_and_restored(algorithm: &str, other: &str) {
     Backup::verify(&disk.join("later.backup")).unwrap();
     old.kill();
 
-    directory.ended(0, &["backup", "--verify", "state.backup"]);
+    directory.expect_exit(0, &["backup", "--verify", "state.backup"]);
     let mut bytes = fs::read(directory.0.join("state.backup")).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(directory.0.join("rotten.backup"), bytes).unwrap();
-    let said = directory.ended(1, &["backup", "--verify", "rotten.backup"]);
-    assert!(said.contains("rotten.backup is damaged at byte"), "{said}");
-    let at = listed(&places(1));
-    let said = directory.ended(2, &["restore", "rotten.backup", "rotten", "--at", &at]);
-    assert!(said.contains("take an older backup") && !directory.0.join("rotten").exists());
+    let output = directory.expect_exit(1, &["backup", "--verify", "rotten.backup"]);
+    assert!(
+        output.contains("rotten.backup is damaged at byte"),
+        "{output}"
+    );
+    let address_list = join_addresses(&free_addresses(1));
+    let output = directory.expect_exit(
+        2,
+        &["restore", "rotten.backup", "rotten", "--at", &address_list],
+    );
+    assert!(output.contains("take an older backup") && !directory.0.join("rotten").exists());
 
-    let (whole, stopped) = (
+    let (verified, stopped) = (
         Backup::verify(&directory.0.join("state.backup")),
         true.into(),
     );
-    let into = directory.0.join("stopped");
+    let destination = directory.0.join("stopped");
     let options = RecoveryOptions::default().with_cancellation(&stopped);
     let restored = recovery::create_cluster::<Raft>(
-        Source::Backup(&whole.unwrap()),
-        &into,
-        &places(1),
+        Source::Backup(&verified.unwrap()),
+        &destination,
+        &free_addresses(1),
         options,
     );
     assert!(matches!(restored, Err(RecoveryError::Stopped)));
-    assert_eq!(directory.named("stopped"), 0, "a copy of the data is left");
+    assert_eq!(
+        directory.count_with_prefix("stopped"),
+        0,
+        "a copy of the data is left"
+    );
 
     let mut counts = Vec::new();
-    for (size, into) in [(1, algorithm), (3, algorithm), (5, algorithm), (3, other)] {
-        let (name, places) = (format!("new-{size}-{into}/"), places(size));
-        let at = listed(&places);
-        let words = [
+    for (size, target_algorithm) in [(1, algorithm), (3, algorithm), (5, algorithm), (3, other)] {
+        let (name, addresses) = (
+            format!("new-{size}-{target_algorithm}/"),
+            free_addresses(size),
+        );
+        let address_list = join_addresses(&addresses);
+        let args = [
             "restore",
             "state.backup",
             &name,
             "--at",
-            &at,
+            &address_list,
             "--algorithm",
-            into,
+            target_algorithm,
         ];
-        directory.ended(0, &words);
-        let new = Cluster::start(directory.0.join(&name), places);
+        directory.expect_exit(0, &args);
+        let new = Cluster::start(directory.0.join(&name), addresses);
         let client = new.client("client");
         // The client sends the same call to the new cluster, as if it had not received the response.
-        assert_eq!(call(&client, CUSTOMER, 1, once()).await, done, "{name}");
+        assert_eq!(call(&client, CLIENT_ID, 1, once()).await, done, "{name}");
         counts.push(keys(&client, acknowledged).await);
         // The new cluster takes load like any other.
         let load = Load::start(new.client("client"));
-        load.more(20).await;
+        load.wait_for_writes(20).await;
         load.end().await;
-        let stranger = old.client("client");
-        stranger.set_address(consensus_core::NodeId(1), new.places[0]);
-        let answer = stranger.inspect(consensus_core::NodeId(1), PATIENCE);
+        let old_client = old.client("client");
+        old_client.set_address(consensus_core::NodeId(1), new.addresses[0]);
+        let response = old_client.inspect(consensus_core::NodeId(1), TIMEOUT);
         assert!(
-            answer.await.is_err(),
+            response.await.is_err(),
             "the old cluster speaks to the new one"
         );
     }
@@ -127,7 +140,7 @@ async fn a_backup_of_raft_is_restored_on_any_number_of_nodes_with_its_sessions()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_multipaxos_is_restored_on_any_number_of_nodes_with_its_sessions() {
-    // As people write it.
+    // The algorithm's name is accepted in its usual spelling.
     backed_up_and_restored("multipaxos", "Raft").await;
 }
 
@@ -155,17 +168,17 @@ fn ignores_hangup(process: &Child) -> bool {
     u64::from_str_radix(mask.unwrap().trim(), 16).unwrap() & 1 == 1
 }
 
-/// By Ctrl-C, or because the connection to its terminal broke.
+/// The backup is interrupted by Ctrl-C, or by the loss of its terminal.
 #[test]
 fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     let directory = TestDir::new("backup-interrupted");
-    let cluster = Cluster::found(&directory, "raft");
+    let cluster = Cluster::bootstrap(&directory, "raft");
     let config = ["--config", "old/node-1.toml"];
-    directory.ended(0, &[&["kv", "greeting", "hello"], &config[..]].concat());
+    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &config[..]].concat());
     let ended_by = |mut backup: Child, signal: Signal| {
         kill_process(Pid::from_child(&backup), signal).unwrap();
         assert_eq!(backup.wait().unwrap().code(), Some(130));
-        assert_eq!(directory.named("state.backup"), 0);
+        assert_eq!(directory.count_with_prefix("state.backup"), 0);
     };
     ended_by(slow_backup(&directory, ""), Signal::INT);
     let backup = slow_backup(&directory, "");
@@ -175,22 +188,22 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
         false => Signal::HUP,
     };
     ended_by(backup, signal);
-    // As `nohup` starts it.
+    // Ignore SIGHUP, as `nohup` does.
     let backup = slow_backup(&directory, "trap '' HUP; ");
     assert!(ignores_hangup(&backup), "it would end with its terminal");
     ended_by(backup, Signal::INT);
     drop(cluster);
 }
 
-/// It waited for a leader, which such a group never has.
+/// Regression test: the backup waited for a leader, which such a group never has.
 #[test]
 fn a_backup_of_a_group_without_a_log_fails_with_the_reason() {
     let directory = TestDir::new("backup-paxos");
-    let cluster = Cluster::found(&directory, "paxos");
+    let cluster = Cluster::bootstrap(&directory, "paxos");
     let backup = ["backup", "state.backup", "--config", "old/node-1.toml"];
-    let said = directory.ended(2, &backup);
-    assert!(said.contains("keeps no state"), "{said}");
-    assert_eq!(directory.named("state.backup"), 0);
+    let output = directory.expect_exit(2, &backup);
+    assert!(output.contains("keeps no state"), "{output}");
+    assert_eq!(directory.count_with_prefix("state.backup"), 0);
     drop(cluster);
 }
 
@@ -198,11 +211,11 @@ fn a_backup_of_a_group_without_a_log_fails_with_the_reason() {
 #[test]
 fn a_backup_moves_to_another_node_when_its_source_dies() {
     let directory = TestDir::new("backup-failover");
-    let mut cluster = Cluster::found(&directory, "raft");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
     // Three chunks of at most 1 MiB, so that the copy can be interrupted.
     let value = "x".repeat(110_000);
     for key in 0..20 {
-        directory.ended(
+        directory.expect_exit(
             0,
             &[
                 "kv",

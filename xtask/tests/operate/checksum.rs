@@ -1,17 +1,17 @@
 //! Checksums of real node processes, on an operator's command and at intervals.
 
-use super::cluster::{Cluster, Load, PATIENCE, TestDir, inspect};
+use super::cluster::{Cluster, Load, TIMEOUT, TestDir, inspect};
 use net_quic::testing::retry;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_agree_under_load_on_request_and_at_intervals() {
     let directory = TestDir::new("checksum");
-    let cluster = Cluster::found(&directory, "raft");
+    let cluster = Cluster::bootstrap(&directory, "raft");
     let load = Load::start(cluster.client("client"));
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     let command = ["checksum", "--config", "old/node-1.toml"];
-    let output = block_in_place(|| directory.ended(0, &command));
+    let output = block_in_place(|| directory.expect_exit(0, &command));
     assert!(output.contains("all replicas agree at index"), "{output}");
     load.end().await;
 
@@ -22,5 +22,5 @@ async fn replicas_agree_under_load_on_request_and_at_intervals() {
         Some(status) if status["checksums"]["recent"][2].is_object() => Ok(()),
         status => Err(status),
     };
-    retry(PATIENCE, has_repeated).await;
+    retry(TIMEOUT, has_repeated).await;
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use consensus_core::{ClientId, NodeId, Sequence, kv, service::Answer};
-pub(crate) use net_quic::processes::free_addresses as places;
+pub(crate) use net_quic::processes::free_addresses;
 use net_quic::{
     Client, Identity, Limits,
     processes::Process,
@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 /// Time limit after which a cluster counts as broken; a working one needs much less.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A temporary directory for one test. It is removed when the test ends.
 pub(crate) struct TestDir(
@@ -35,15 +35,15 @@ pub(crate) struct TestDir(
 
 impl TestDir {
     pub(crate) fn new(name: &str) -> Self {
-        Self::within(Path::new(env!("CARGO_TARGET_TMPDIR")), name)
+        Self::new_in(Path::new(env!("CARGO_TARGET_TMPDIR")), name)
     }
 
     /// Like `new`, under a path that a shell reads as one word, wherever the repository is.
     pub(crate) fn plain(name: &str) -> Self {
-        Self::within(&std::env::temp_dir(), name)
+        Self::new_in(&std::env::temp_dir(), name)
     }
 
-    fn within(parent: &Path, name: &str) -> Self {
+    fn new_in(parent: &Path, name: &str) -> Self {
         let directory = TempDir::with_prefix_in(format!("operate-{name}-"), parent).unwrap();
         Self(directory.path().to_owned(), directory)
     }
@@ -57,38 +57,38 @@ impl TestDir {
     }
 
     /// Runs a command in the directory.
-    pub(crate) fn run(&self, words: &[&str]) -> Output {
-        self.command(words).output().unwrap()
+    pub(crate) fn run(&self, args: &[&str]) -> Output {
+        self.command(args).output().unwrap()
     }
 
-    /// The number of its entries whose names start with `beginning`.
-    pub(crate) fn named(&self, beginning: &str) -> usize {
+    /// The number of its entries whose names start with `prefix`.
+    pub(crate) fn count_with_prefix(&self, prefix: &str) -> usize {
         let entries = fs::read_dir(&self.0).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        names.filter(|name| name.starts_with(beginning)).count()
+        names.filter(|name| name.starts_with(prefix)).count()
     }
 
-    /// The exit status of a command whose output nobody reads, as after `| head -1`.
-    pub(crate) fn ended_unread(&self, words: &[&str]) -> Option<i32> {
+    /// The exit status of a command whose standard output is closed, as after `| head -1`.
+    pub(crate) fn exit_code_with_closed_stdout(&self, args: &[&str]) -> Option<i32> {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
-        self.command(words).stdout(writer).status().unwrap().code()
+        self.command(args).stdout(writer).status().unwrap().code()
     }
 
     /// The output of a command that must exit with `status`: standard output for zero, otherwise
     /// standard error.
-    pub(crate) fn ended(&self, status: i32, words: &[&str]) -> String {
-        let until = Instant::now() + PATIENCE;
+    pub(crate) fn expect_exit(&self, status: i32, args: &[&str]) -> String {
+        let until = Instant::now() + TIMEOUT;
         let (output, errors) = loop {
-            let output = self.run(words);
+            let output = self.run(args);
             let errors = String::from_utf8(output.stderr.clone()).unwrap();
             // A busy machine has elections at any moment.
-            let is_electing = words.first() == Some(&"inspect") && errors.contains("no node leads");
+            let is_electing = args.first() == Some(&"inspect") && errors.contains("no node leads");
             if status != 0 || output.status.success() || !is_electing || Instant::now() > until {
                 break (output, errors);
             }
         };
-        assert_eq!(output.status.code(), Some(status), "{words:?}: {errors}");
+        assert_eq!(output.status.code(), Some(status), "{args:?}: {errors}");
         match status {
             0 => String::from_utf8(output.stdout).unwrap(),
             _ => errors,
@@ -97,9 +97,9 @@ impl TestDir {
 }
 
 /// The addresses in the form of `--at`.
-pub(crate) fn listed(places: &[SocketAddr]) -> String {
-    let places: Vec<_> = places.iter().map(SocketAddr::to_string).collect();
-    places.join(",")
+pub(crate) fn join_addresses(addresses: &[SocketAddr]) -> String {
+    let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
+    addresses.join(",")
 }
 
 /// A minimal configuration of a Raft node whose certificates are in `certs`.
@@ -119,68 +119,91 @@ pub(crate) fn node_config(node: u16, addresses: &[SocketAddr]) -> String {
 /// Running node processes.
 pub(crate) struct Cluster {
     pub(crate) dir: PathBuf,
-    pub(crate) places: Vec<SocketAddr>,
+    pub(crate) addresses: Vec<SocketAddr>,
     children: BTreeMap<u16, Process>,
 }
 
 impl Cluster {
     /// The nodes of a directory from `found`, `restore` or `recover`, none of which runs.
-    pub(crate) const fn stopped(dir: PathBuf, places: Vec<SocketAddr>) -> Self {
+    pub(crate) const fn stopped(dir: PathBuf, addresses: Vec<SocketAddr>) -> Self {
         Self {
             dir,
-            places,
+            addresses,
             children: BTreeMap::new(),
         }
     }
 
     /// Starts the nodes of such a directory.
-    pub(crate) fn start(dir: PathBuf, places: Vec<SocketAddr>) -> Self {
-        let mut cluster = Self::stopped(dir, places);
-        for node in 1..=cluster.places.len() as u16 {
+    pub(crate) fn start(dir: PathBuf, addresses: Vec<SocketAddr>) -> Self {
+        let mut cluster = Self::stopped(dir, addresses);
+        for node in 1..=cluster.addresses.len() as u16 {
             cluster.start_node(node, Path::new(crate::program()));
         }
         cluster
     }
 
     /// Bootstraps a cluster of three and starts it.
-    pub(crate) fn found(directory: &TestDir, algorithm: &str) -> Self {
-        let places = places(3);
-        let at = listed(&places);
-        directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-        Self::start(directory.0.join("old"), places)
+    pub(crate) fn bootstrap(directory: &TestDir, algorithm: &str) -> Self {
+        let addresses = free_addresses(3);
+        let address_list = join_addresses(&addresses);
+        directory.expect_exit(
+            0,
+            &[
+                "found",
+                "old",
+                "--at",
+                &address_list,
+                "--algorithm",
+                algorithm,
+            ],
+        );
+        Self::start(directory.0.join("old"), addresses)
     }
 
-    /// The same with several groups on each node.
-    pub(crate) fn found_groups(directory: &TestDir, groups: u32) -> Self {
-        Self::found_with(directory, "raft", &format!("groups = {groups}"))
+    /// Bootstraps and starts three Raft nodes that each host `groups` groups.
+    pub(crate) fn bootstrap_groups(directory: &TestDir, groups: u32) -> Self {
+        Self::bootstrap_with(directory, "raft", &format!("groups = {groups}"))
     }
 
     /// Three nodes whose files begin with `line`.
-    pub(crate) fn found_with(directory: &TestDir, algorithm: &str, line: &str) -> Self {
-        let places = places(3);
-        let at = listed(&places);
-        directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
+    pub(crate) fn bootstrap_with(directory: &TestDir, algorithm: &str, line: &str) -> Self {
+        let addresses = free_addresses(3);
+        let address_list = join_addresses(&addresses);
+        directory.expect_exit(
+            0,
+            &[
+                "found",
+                "old",
+                "--at",
+                &address_list,
+                "--algorithm",
+                algorithm,
+            ],
+        );
         let dir = directory.0.join("old");
         for node in 1..=3 {
             let file = dir.join(format!("node-{node}.toml"));
             let text = fs::read_to_string(&file).unwrap();
             fs::write(&file, format!("{line}\n{text}")).unwrap();
         }
-        Self::start(dir, places)
+        Self::start(dir, addresses)
     }
 
-    /// Adds a node, starts it, and lets it vote. Returns its address.
+    /// Adds a node, starts it and promotes it. Returns its address.
     pub(crate) fn add_node(&mut self, directory: &TestDir, node: u16) -> String {
-        let members = |words: &[&str]| {
+        let members = |args: &[&str]| {
             let command = ["members", "--config", "old/node-1.toml"];
-            directory.ended(0, &[&command, words].concat())
+            directory.expect_exit(0, &[&command, args].concat())
         };
-        let (at, name) = (places(1)[0].to_string(), node.to_string());
-        let said = members(&["--add", &at]);
-        assert!(said.starts_with(&format!("node {name} belongs")), "{said}");
+        let (address, name) = (free_addresses(1)[0].to_string(), node.to_string());
+        let output = members(&["--add", &address]);
+        assert!(
+            output.starts_with(&format!("node {name} belongs")),
+            "{output}"
+        );
         self.start_node(node, Path::new(crate::program()));
         members(&["--promote", &name]);
-        at
+        address
     }
 
     pub(crate) fn config(&self, node: u16) -> PathBuf {
@@ -194,7 +217,7 @@ impl Cluster {
 
     /// Waits until a node has logged this text. Returns its whole log.
     pub(crate) fn until_logged(&self, node: u16, text: &str) -> String {
-        block_retrying(PATIENCE, || {
+        block_retrying(TIMEOUT, || {
             let log = fs::read_to_string(self.log(node)).unwrap();
             if log.contains(text) {
                 Ok(log)
@@ -210,14 +233,14 @@ impl Cluster {
         for node in self.children.keys() {
             let file = self.config(*node);
             let text = fs::read_to_string(&file).unwrap();
-            let is_kept = |line: &&str| {
+            let is_retained = |line: &&str| {
                 let key = line.split(" = ").next().unwrap();
                 values.iter().all(|(set, _)| *set != key)
             };
             let set = values.iter().filter(|(_, value)| !value.is_empty());
             let set = set.map(|(key, value)| format!("{key} = {value}"));
-            let kept = text.lines().filter(is_kept).map(str::to_owned);
-            let lines: Vec<_> = set.chain(kept).collect();
+            let kept_lines = text.lines().filter(is_retained).map(str::to_owned);
+            let lines: Vec<_> = set.chain(kept_lines).collect();
             fs::write(&file, lines.join("\n")).unwrap();
         }
     }
@@ -242,12 +265,12 @@ impl Cluster {
         self.start_with(node, Command::new(program));
     }
 
-    /// Has the group readmit a node whose disk is lost, and starts it.
+    /// Readmits a node whose disk is lost, and starts it.
     pub(crate) fn rejoin_node(&mut self, node: u16) {
         self.rejoin_with(node, Path::new(crate::program()));
     }
 
-    /// The same with another program.
+    /// Like `rejoin_node`, but runs `program`.
     pub(crate) fn rejoin_with(&mut self, node: u16, program: &Path) {
         let mut command = Command::new(program);
         command.args(["node", "--rejoin"]).arg(&self.dir);
@@ -291,7 +314,7 @@ impl Cluster {
     /// Waits for a node that exits by itself.
     pub(crate) fn until_exited(&mut self, node: u16) -> ExitStatus {
         let child = self.children.get_mut(&node).unwrap();
-        block_retrying(PATIENCE, || child.try_wait().unwrap().ok_or("it runs"))
+        block_retrying(TIMEOUT, || child.try_wait().unwrap().ok_or("it runs"))
     }
 
     /// Kills all nodes, as a power loss does.
@@ -307,8 +330,8 @@ impl Cluster {
         let file = |name: &str| self.dir.join(name);
         let (certificate, key) = (format!("{role}.pem"), format!("{role}.key"));
         let identity = Identity::load(&file(&certificate), &file(&key), &file("ca.pem")).unwrap();
-        let places = (1..).map(NodeId).zip(self.places.iter().copied());
-        Client::connect(places.collect(), &identity, Limits::default(), None).unwrap()
+        let addresses = (1..).map(NodeId).zip(self.addresses.iter().copied());
+        Client::connect(addresses.collect(), &identity, Limits::default(), None).unwrap()
     }
 }
 
@@ -319,12 +342,12 @@ pub(crate) async fn call(
     number: u64,
     operation: Option<kv::Operation>,
 ) -> Bytes {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     let body = operation.map_or_else(Bytes::new, |operation| kv::encode(&operation));
     loop {
         let timeout = Duration::from_secs(2);
-        let called = client.call(id, Sequence(number), body.clone(), timeout);
-        match called.await {
+        let call = client.call(id, Sequence(number), body.clone(), timeout);
+        match call.await {
             Ok(Answer::Done(result)) => return result,
             other => assert!(Instant::now() < until, "{other:?}"),
         }
@@ -341,16 +364,16 @@ pub(crate) async fn inspect(operator: &Client, node: u16) -> Option<serde_json::
 /// Waits until every running node's status has this property.
 pub(crate) async fn until_all(
     cluster: &Cluster,
-    wanted: &str,
-    holds: impl Fn(&serde_json::Value) -> bool,
+    expected: &str,
+    condition: impl Fn(&serde_json::Value) -> bool,
 ) {
     let operator = cluster.client("operator");
     for node in cluster.children.keys() {
         let attempt = async || match inspect(&operator, *node).await {
-            Some(status) if holds(&status) => Ok(()),
-            status => Err(format!("node {node} never {wanted}: {status:?}")),
+            Some(status) if condition(&status) => Ok(()),
+            status => Err(format!("node {node} never {expected}: {status:?}")),
         };
-        retry(PATIENCE, attempt).await;
+        retry(TIMEOUT, attempt).await;
     }
 }
 
@@ -374,22 +397,22 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn start(client: Client) -> Self {
-        Self::named(client, "key")
+        Self::with_key_prefix(client, "key")
     }
 
-    /// The same with keys that begin with another word.
-    pub(crate) fn named(client: Client, name: &'static str) -> Self {
+    /// Starts a load whose keys have the prefix `name`.
+    pub(crate) fn with_key_prefix(client: Client, name: &'static str) -> Self {
         Self::sending(client, move |number| {
             kv::put(format!("{name}-{number}").as_bytes(), &number.to_le_bytes())
         })
     }
 
-    /// The same with the request that `put` makes of each number.
+    /// Starts a load that sends `put(n)` as its n-th request.
     pub(crate) fn sending(client: Client, put: impl Fn(u64) -> Bytes + Send + 'static) -> Self {
         let (written, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
         let (count, stopped) = (Arc::clone(&written), Arc::clone(&stop));
         let task = tokio::spawn(async move {
-            let mut session = client.session(PATIENCE).await.unwrap();
+            let mut session = client.session(TIMEOUT).await.unwrap();
             while stopped.load(SeqCst) == 0 {
                 let request = put(count.load(SeqCst));
                 session.call(request).await.expect("no request fails");
@@ -403,9 +426,9 @@ impl Load {
         }
     }
 
-    /// Waits for `more` further writes.
-    pub(crate) async fn more(&self, more: u64) {
-        let goal = self.written.load(SeqCst) + more;
+    /// Waits for `count` further writes.
+    pub(crate) async fn wait_for_writes(&self, count: u64) {
+        let goal = self.written.load(SeqCst) + count;
         let is_reached = || {
             assert!(!self.task.is_finished(), "a request has failed");
             self.written.load(SeqCst) >= goal
@@ -432,7 +455,7 @@ pub(crate) async fn keys(client: &Client, at_least: u64) -> u64 {
     keys_of(client, "key", at_least).await
 }
 
-/// The same for a load of another name.
+/// Like `keys`, for a load whose keys have the prefix `name`.
 pub(crate) async fn keys_of(client: &Client, name: &str, at_least: u64) -> u64 {
     let mut number = 0;
     loop {

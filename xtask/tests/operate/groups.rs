@@ -1,7 +1,7 @@
 //! Backup, restore and recovery of clusters with many groups.
 
 use super::{
-    cluster::{Cluster, Load, TestDir, call, keys, listed, places},
+    cluster::{Cluster, Load, TestDir, call, free_addresses, join_addresses, keys},
     recover::{damage_log, flip_bit},
 };
 use bytes::Bytes;
@@ -21,11 +21,11 @@ use std::{fs, net::SocketAddr, process::Command, sync::atomic::Ordering::SeqCst,
 use tokio::task::block_in_place;
 
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
-const CUSTOMER: ClientId = ClientId(77);
+const CLIENT_ID: ClientId = ClientId(77);
 
 /// Runs a command line whose words contain no spaces.
 fn run(directory: &TestDir, status: i32, line: &str) -> String {
-    block_in_place(|| directory.ended(status, &line.split(' ').collect::<Vec<_>>()))
+    block_in_place(|| directory.expect_exit(status, &line.split(' ').collect::<Vec<_>>()))
 }
 
 /// An operation whose result differs if it is executed twice.
@@ -40,17 +40,17 @@ fn once() -> Option<kv::Operation> {
 /// Writes `key-0`, `key-1`, … into a group, at least `count`. Returns their number.
 async fn write(client: &Client, group: GroupId, count: u64) -> u64 {
     let load = Load::start(client.group(group));
-    load.more(count).await;
+    load.wait_for_writes(count).await;
     load.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_command_backs_up_all_groups_and_one_restores_them() {
     let directory = TestDir::new("groups-backup");
-    let mut old = Cluster::found_groups(&directory, 3);
+    let mut old = Cluster::bootstrap_groups(&directory, 3);
     let client = old.client("client");
-    call(&client.group(GROUPS[1]), CUSTOMER, 0, None).await;
-    let done = call(&client.group(GROUPS[1]), CUSTOMER, 1, once()).await;
+    call(&client.group(GROUPS[1]), CLIENT_ID, 0, None).await;
+    let done = call(&client.group(GROUPS[1]), CLIENT_ID, 1, once()).await;
     for key in ["a", "b", "c", "d"] {
         run(
             &directory,
@@ -62,7 +62,7 @@ async fn one_command_backs_up_all_groups_and_one_restores_them() {
     old.kill_node(3);
     let loads = GROUPS.map(|group| Load::start(client.group(group)));
     for load in &loads {
-        load.more(20).await;
+        load.wait_for_writes(20).await;
     }
     let acknowledged = loads.each_ref().map(|load| load.written.load(SeqCst));
     let output = run(&directory, 0, "backup all --config old/node-1.toml");
@@ -74,18 +74,18 @@ async fn one_command_backs_up_all_groups_and_one_restores_them() {
     assert_eq!(run(&directory, 0, "backup --verify all"), output);
 
     for (size, algorithm) in [(1, "raft"), (3, "multipaxos")] {
-        let places = places(size);
-        let at = listed(&places);
-        let line = format!("restore all {algorithm} --at {at} --algorithm {algorithm}");
+        let addresses = free_addresses(size);
+        let address_list = join_addresses(&addresses);
+        let line = format!("restore all {algorithm} --at {address_list} --algorithm {algorithm}");
         run(&directory, 0, &line);
-        let new = Cluster::start(directory.0.join(algorithm), places);
+        let new = Cluster::start(directory.0.join(algorithm), addresses);
         let client = new.client("client");
         for (group, count) in GROUPS.into_iter().zip(acknowledged) {
             keys(&client.group(group), count).await;
             write(&client, group, 3).await;
         }
         assert_eq!(
-            call(&client.group(GROUPS[1]), CUSTOMER, 1, once()).await,
+            call(&client.group(GROUPS[1]), CLIENT_ID, 1, once()).await,
             done
         );
         // Every key is routed to the same group as before.
@@ -99,10 +99,10 @@ async fn one_command_backs_up_all_groups_and_one_restores_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partial_backup_of_groups_never_looks_complete() {
     let directory = TestDir::new("groups-partial");
-    let _cluster = Cluster::found_groups(&directory, 3);
+    let _cluster = Cluster::bootstrap_groups(&directory, 3);
     run(&directory, 0, "backup all --config old/node-1.toml");
     let (file, copy) = (directory.0.join("all"), directory.0.join("copy"));
-    let whole = fs::read(&file).unwrap();
+    let intact = fs::read(&file).unwrap();
 
     let line = "backup all --per-second 1 --config old/node-1.toml";
     let mut command = Command::new(crate::program());
@@ -115,11 +115,15 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
     });
     kill_process(Pid::from_child(&killed), Signal::KILL).unwrap();
     killed.wait().unwrap();
-    assert_eq!(fs::read(&file).unwrap(), whole, "the older backup is kept");
+    assert_eq!(fs::read(&file).unwrap(), intact, "the older backup is kept");
     run(&directory, 1, "backup --verify all.part");
-    let at = listed(&places(1));
-    run(&directory, 2, &format!("restore all.part new --at {at}"));
-    assert_eq!(directory.named("new"), 0);
+    let address_list = join_addresses(&free_addresses(1));
+    run(
+        &directory,
+        2,
+        &format!("restore all.part new --at {address_list}"),
+    );
+    assert_eq!(directory.count_with_prefix("new"), 0);
 
     let is_damaged = |bytes: &[u8]| {
         fs::write(&copy, bytes).unwrap();
@@ -128,21 +132,21 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
             Err(SnapshotError::Damaged { .. })
         )
     };
-    for at in 0..whole.len() {
-        let mut changed = whole.clone();
-        changed[at] ^= 0x80;
+    for offset in 0..intact.len() {
+        let mut changed = intact.clone();
+        changed[offset] ^= 0x80;
         assert!(
-            is_damaged(&changed) && is_damaged(&whole[..at]),
-            "byte {at}"
+            is_damaged(&changed) && is_damaged(&intact[..offset]),
+            "byte {offset}"
         );
     }
-    assert!(is_damaged(&[&whole[..], b"\n"].concat()));
+    assert!(is_damaged(&[&intact[..], b"\n"].concat()));
     assert!(Backup::verify(&file).is_err(), "it passes as one group");
 
     // A file with too few groups must not yield a backup of only those.
     let config = fs::read_to_string(directory.0.join("old/node-1.toml")).unwrap();
-    let wrong = config.replace("groups = 3", "groups = 2");
-    fs::write(directory.0.join("old/wrong.toml"), wrong).unwrap();
+    let wrong_config = config.replace("groups = 3", "groups = 2");
+    fs::write(directory.0.join("old/wrong.toml"), wrong_config).unwrap();
     let error = run(&directory, 2, "backup two --config old/wrong.toml");
     assert!(error.contains("`groups` is 2 in this file"), "{error}");
 }
@@ -150,7 +154,7 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_group_is_recovered_from_its_own_best_survivor() {
     let directory = TestDir::new("groups-recover");
-    let mut old = Cluster::found_groups(&directory, 3);
+    let mut old = Cluster::bootstrap_groups(&directory, 3);
     let (client, program) = (old.client("client"), crate::program().as_ref());
     let mut written = [0; 3];
     written[0] = write(&client, GROUPS[0], 10).await;
@@ -178,15 +182,15 @@ async fn each_group_is_recovered_from_its_own_best_survivor() {
     let output = run(&directory, 0, survivors);
     assert!(output.contains("group 2: best: old/data-1:"), "{output}");
     assert!(output.contains("group 3: best: old/data-2:"), "{output}");
-    let places = places(3);
-    let into = format!("{survivors} --into new --at {}", listed(&places));
-    let error = run(&directory, 2, &into);
+    let addresses = free_addresses(3);
+    let recover_args = format!("{survivors} --into new --at {}", join_addresses(&addresses));
+    let error = run(&directory, 2, &recover_args);
     assert!(
-        error.contains("--accept-loss") && directory.named("new") == 0,
+        error.contains("--accept-loss") && directory.count_with_prefix("new") == 0,
         "{error}"
     );
-    run(&directory, 0, &format!("{into} --accept-loss"));
-    let new = Cluster::start(directory.0.join("new"), places);
+    run(&directory, 0, &format!("{recover_args} --accept-loss"));
+    let new = Cluster::start(directory.0.join("new"), addresses);
     let client = new.client("client");
     for (group, count) in GROUPS.into_iter().zip(written) {
         assert_eq!(keys(&client.group(group), count).await, count);
@@ -227,7 +231,10 @@ impl Service {
         for node in 1..=nodes {
             let settings = cluster.host_settings(NodeId(node)).unwrap();
             let host = cluster.start_host(settings).await.unwrap();
-            for (group, members) in placement.iter().filter(|(_, on)| on.contains(&node)) {
+            for (group, members) in placement
+                .iter()
+                .filter(|(_, placed_on)| placed_on.contains(&node))
+            {
                 let members = members.iter().copied().map(NodeId);
                 let settings = ReplicaSettings::new(GroupId(*group), members);
                 let replica =
@@ -253,7 +260,7 @@ impl Service {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let directory = TestDir::new("groups-service");
-    let addresses = places(3);
+    let addresses = free_addresses(3);
     let cluster = ClusterDir::open_or_create(&directory.0.join("old"), &addresses).unwrap();
     let placement: [(_, &[_]); 4] = [(0, &[1, 2, 3]), (5, &[2]), (7, &[1]), (9, &[3])];
     let mut service = Service::start(&cluster, 3, &placement).await;
@@ -269,7 +276,10 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     }
     service.hosts[1].remove(GroupId(5)).await.unwrap();
     written.remove(1);
-    let backup = format!("backup all --cluster old --at {}", listed(&addresses));
+    let backup = format!(
+        "backup all --cluster old --at {}",
+        join_addresses(&addresses)
+    );
     run(&directory, 0, &backup);
     let holds_everything = async |name: &str, addresses: &[SocketAddr]| {
         let new = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
@@ -283,17 +293,20 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
         }
         service.shutdown().await;
     };
-    let at = places(1);
+    let new_addresses = free_addresses(1);
     let output = run(
         &directory,
         0,
-        &format!("restore all restored --at {}", listed(&at)),
+        &format!(
+            "restore all restored --at {}",
+            join_addresses(&new_addresses)
+        ),
     );
     assert!(
         output.contains("start its nodes with your program"),
         "{output}"
     );
-    holds_everything("restored", &at).await;
+    holds_everything("restored", &new_addresses).await;
 
     // Only node 3 knows of group 9.
     service.hosts.pop().unwrap().shutdown().await;
@@ -305,33 +318,37 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let (file, mut options) = (directory.0.join("all"), BackupOptions::default());
     (options.nodes_down_max, options.patience) = (1, Duration::from_secs(10));
     options.required_groups = [GroupId(9)].into();
-    let taken = cluster
+    let result = cluster
         .operator()
         .unwrap()
         .backup_groups(&file, &options)
         .await;
     assert!(
         matches!(
-            taken,
+            result,
             Err(BackupError::Group {
                 group: GroupId(9),
                 ..
             })
         ),
-        "{taken:?}"
+        "{result:?}"
     );
     assert_eq!(GroupsBackup::verify(&file).unwrap().groups().len(), 3);
-    assert_eq!(directory.named("all"), 1, "a partial file is left");
+    assert_eq!(
+        directory.count_with_prefix("all"),
+        1,
+        "a partial file is left"
+    );
 
     service.shutdown().await;
     let read = |node| HostSurvivor::read::<MultiPaxos>(&cluster.data(NodeId(node))).unwrap();
-    let (hosts, into) = ([1, 2, 3].map(read), directory.0.join("recovered"));
+    let (hosts, destination) = ([1, 2, 3].map(read), directory.0.join("recovered"));
     recovery::create_cluster::<MultiPaxos>(
         Source::Hosts(&hosts),
-        &into,
-        &at,
+        &destination,
+        &new_addresses,
         RecoveryOptions::default(),
     )
     .unwrap();
-    holds_everything("recovered", &at).await;
+    holds_everything("recovered", &new_addresses).await;
 }

@@ -1,6 +1,6 @@
 //! The scripts of the Kubernetes manifest, without Kubernetes.
 
-use super::cluster::{Cluster, TestDir, listed, places};
+use super::cluster::{Cluster, TestDir, free_addresses, join_addresses};
 use std::{
     fs,
     io::{BufRead as _, BufReader},
@@ -62,7 +62,8 @@ impl Pod {
     }
 }
 
-/// Without `--rejoin` it could not start on the new disk, and no command reaches a container that does not run.
+/// Without `--rejoin` the node could not start on the new disk, and `kubectl exec` cannot reach a
+/// stopped container.
 #[test]
 fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let pod = Pod::new("pod");
@@ -70,9 +71,9 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     let xtask = file("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let xtask = xtask.to_str().unwrap();
-    let at = places(1)[0].to_string();
-    let found = ["found", "secret", "--disks-later", "--at", &at];
-    pod.directory.ended(0, &found);
+    let address = free_addresses(1)[0].to_string();
+    let bootstrap_args = ["found", "secret", "--disks-later", "--at", &address];
+    pod.directory.expect_exit(0, &bootstrap_args);
     let prepare = || {
         let prepared = pod.run(&pod.prepares, xtask);
         assert!(prepared.status.success(), "{prepared:?}");
@@ -94,11 +95,11 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     for _ in 0..2 {
         // There is no other node.
         let output = pod.run(&pod.runs, xtask);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(2), "{said}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{stderr}");
         assert!(
-            said.contains("only other nodes can readmit node 1"),
-            "{said}"
+            stderr.contains("only other nodes can readmit node 1"),
+            "{stderr}"
         );
         prepare();
     }
@@ -108,7 +109,7 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     assert_eq!(pod.command(), "node --config node.toml\n");
     fs::write(file("data/rejoin"), "").unwrap();
     assert_eq!(pod.command(), "node --config node.toml --rejoin operator\n");
-    // As the node writes it once it is readmitted.
+    // The configuration that a node writes once it is readmitted.
     let readmitted = |disk: &str| {
         let text = fs::read_to_string(file("data/node.toml")).unwrap();
         let (_, rest) = text.split_once('\n').unwrap();
@@ -130,23 +131,27 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
 fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     let pod = Pod::new("restored-pod");
     let file = |name: &str| pod.directory.0.join(name);
-    let at = places(1)[0].to_string();
-    // The same files as those of a restored cluster.
-    pod.directory.ended(0, &["found", "secret", "--at", &at]);
+    let address = free_addresses(1)[0].to_string();
+    // A new cluster has the same files as a restored cluster.
+    pod.directory
+        .expect_exit(0, &["found", "secret", "--at", &address]);
     let xtask = file("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let mut shell = Pod::shell(&pod.prepares, xtask.to_str().unwrap());
-    let mut preparing = shell.stderr(Stdio::piped()).spawn().unwrap();
-    let mut errors = BufReader::new(preparing.stderr.take().unwrap());
-    let mut said = String::new();
-    errors.read_line(&mut said).unwrap();
+    let mut init_process = shell.stderr(Stdio::piped()).spawn().unwrap();
+    let mut errors = BufReader::new(init_process.stderr.take().unwrap());
+    let mut output = String::new();
+    errors.read_line(&mut output).unwrap();
     // Do this before the assertions, so that a waiting script always exits.
     fs::rename(file("secret/data-1"), file("data/data-1")).unwrap();
-    let status = preparing.wait().unwrap();
-    assert!(said.contains("waiting for the directory data-1"), "{said}");
+    let status = init_process.wait().unwrap();
+    assert!(
+        output.contains("waiting for the directory data-1"),
+        "{output}"
+    );
     assert!(status.success(), "{status}");
     let check = ["node", "--check", "--config", "data/node.toml"];
-    pod.directory.ended(0, &check);
+    pod.directory.expect_exit(0, &check);
 }
 
 /// Publishes the files of `source` as version `version` of a mounted Secret, as the kubelet does.
@@ -179,11 +184,17 @@ fn publish(source: &Path, mount: &Path, version: u32) {
 
 #[test]
 fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_secret() {
-    let (pod, places) = (Pod::new("secret-pod"), places(1));
+    let (pod, addresses) = (Pod::new("secret-pod"), free_addresses(1));
     let file = |name: &str| pod.directory.0.join(name);
     symlink(crate::program(), file("xtask")).unwrap();
-    let found = ["found", "kube", "--disks-later", "--at", &listed(&places)];
-    pod.directory.ended(0, &found);
+    let bootstrap_args = [
+        "found",
+        "kube",
+        "--disks-later",
+        "--at",
+        &join_addresses(&addresses),
+    ];
+    pod.directory.expect_exit(0, &bootstrap_args);
     let update_secret = |version| publish(&file("kube"), &file("secret"), version);
     let prepare = || {
         let prepared = pod.run(&pod.prepares, file("xtask").to_str().unwrap());
@@ -202,16 +213,16 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
     assert_eq!(prepare(), expected);
 
     symlink("node.toml", file("data/node-1.toml")).unwrap();
-    let cluster = Cluster::start(file("data"), places);
+    let cluster = Cluster::start(file("data"), addresses);
     pod.directory
-        .ended(0, &["kv", "key", "1", "--config", "kube/node-1.toml"]);
+        .expect_exit(0, &["kv", "key", "1", "--config", "kube/node-1.toml"]);
     let key = fs::read(file("kube/node-1.key")).unwrap();
     fs::copy(file("kube/client.key"), file("kube/node-1.key")).unwrap();
     update_secret(3);
     cluster.until_logged(1, "the old identity stays in use");
     fs::write(file("kube/node-1.key"), key).unwrap();
     pod.directory
-        .ended(0, &["certs", "kube", "--renew", "--days", "200"]);
+        .expect_exit(0, &["certs", "kube", "--renew", "--days", "200"]);
     update_secret(4);
     cluster.until_logged(1, "the certificate is valid for 199 days");
 
@@ -222,11 +233,11 @@ fn a_pod_takes_settings_at_its_start_and_certificates_while_it_runs_from_the_sec
     }
     let inspect = |status, config| {
         pod.directory
-            .ended(status, &["inspect", "--config", config])
+            .expect_exit(status, &["inspect", "--config", config])
     };
     inspect(0, "leaked/node-1.toml");
     pod.directory
-        .ended(0, &["certs", "kube", "--replace", "operator"]);
+        .expect_exit(0, &["certs", "kube", "--replace", "operator"]);
     update_secret(5);
     cluster.until_logged(1, "revoked certificates are rejected");
     inspect(2, "leaked/node-1.toml");

@@ -1,7 +1,7 @@
 //! Backup of a large state, and its effect on the clients' latency. `STATE_MIB=1024` sets the size; the
 //! figures are printed.
 
-use super::cluster::{Cluster, PATIENCE, TestDir};
+use super::cluster::{Cluster, TIMEOUT, TestDir};
 use consensus_core::kv;
 use net_quic::Client;
 use std::{
@@ -21,7 +21,7 @@ async fn fill(client: &Client, count: u64) {
     let writers = (0..CLIENTS).map(|writer| {
         let client = client.clone();
         tokio::spawn(async move {
-            let mut session = client.session(PATIENCE).await.unwrap();
+            let mut session = client.session(TIMEOUT).await.unwrap();
             for number in (writer..count).step_by(CLIENTS as usize) {
                 // All values differ, so that no compression can make them smaller.
                 let value = number
@@ -43,14 +43,14 @@ async fn latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
     let writers = (0..CLIENTS).map(|writer| {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
         tokio::spawn(async move {
-            let mut session = client.session(PATIENCE).await.unwrap();
-            let mut taken = Vec::new();
+            let mut session = client.session(TIMEOUT).await.unwrap();
+            let mut latencies = Vec::new();
             while !stop.load(SeqCst) {
-                let (put, began) = (kv::put(&writer.to_le_bytes(), &[7; 256]), Instant::now());
+                let (put, started_at) = (kv::put(&writer.to_le_bytes(), &[7; 256]), Instant::now());
                 session.call(put).await.expect("no request fails");
-                taken.push(began.elapsed());
+                latencies.push(started_at.elapsed());
             }
-            taken
+            latencies
         })
     });
     let mut all = Vec::new();
@@ -61,14 +61,15 @@ async fn latencies(client: &Client, stop: Arc<AtomicBool>) -> Vec<Duration> {
     all
 }
 
-fn shown(what: &str, taken: &[Duration]) {
-    let at = |share: usize| taken[(taken.len() * share / 1000).min(taken.len() - 1)];
+fn print_percentiles(label: &str, latencies: &[Duration]) {
+    let permille =
+        |share: usize| latencies[(latencies.len() * share / 1000).min(latencies.len() - 1)];
     println!(
-        "{what}: {} writes, p50 {:?}, p99 {:?}, longest {:?}",
-        taken.len(),
-        at(500),
-        at(990),
-        at(1000)
+        "{label}: {} writes, p50 {:?}, p99 {:?}, longest {:?}",
+        latencies.len(),
+        permille(500),
+        permille(990),
+        permille(1000)
     );
 }
 
@@ -76,7 +77,7 @@ fn shown(what: &str, taken: &[Duration]) {
 async fn a_large_state_is_backed_up_and_no_request_fails() {
     let mebibytes: u64 = env::var("STATE_MIB").map_or(16, |text| text.parse().unwrap());
     let directory = TestDir::new("large");
-    let cluster = Cluster::found(&directory, "raft");
+    let cluster = Cluster::bootstrap(&directory, "raft");
     let client = cluster.client("client");
     fill(&client, mebibytes * 16).await;
 
@@ -89,20 +90,20 @@ async fn a_large_state_is_backed_up_and_no_request_fails() {
     let shown_for = Duration::from_secs((mebibytes / 16).clamp(1, 20));
     tokio::time::sleep(shown_for).await;
     stop.store(true, SeqCst);
-    shown("before", &before.await.unwrap());
+    print_percentiles("before", &before.await.unwrap());
 
     stop.store(false, SeqCst);
-    let during = {
+    let concurrent_load = {
         let (client, stop) = (client.clone(), Arc::clone(&stop));
         tokio::spawn(async move { latencies(&client, stop).await })
     };
-    let began = Instant::now();
-    let words = ["backup", "large.backup", "--config", "old/node-1.toml"];
-    tokio::task::block_in_place(|| directory.ended(0, &words));
-    let taken = began.elapsed();
+    let started_at = Instant::now();
+    let args = ["backup", "large.backup", "--config", "old/node-1.toml"];
+    tokio::task::block_in_place(|| directory.expect_exit(0, &args));
+    let elapsed = started_at.elapsed();
     stop.store(true, SeqCst);
-    shown("during", &during.await.unwrap());
+    print_percentiles("during", &concurrent_load.await.unwrap());
     let size = directory.0.join("large.backup").metadata().unwrap().len();
-    println!("backup: {size} bytes in {taken:?}");
+    println!("backup: {size} bytes in {elapsed:?}");
     assert!(size >= mebibytes << 20);
 }

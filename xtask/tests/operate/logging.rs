@@ -1,6 +1,6 @@
 //! Nodes whose standard error is not read.
 
-use super::cluster::{Cluster, TestDir, listed, places};
+use super::cluster::{Cluster, TestDir, free_addresses, join_addresses};
 use rustix::process::Signal;
 use std::{
     io::Write as _,
@@ -16,8 +16,8 @@ fn a_node_with_a_stalled_log_serves_and_exits() {
     while writer.write(b"\n").is_ok() {}
     writer.set_nonblocking(false).unwrap();
 
-    let (directory, addresses) = (TestDir::new("stalled-log"), places(1));
-    directory.ended(0, &["init", "cluster", "--at", &listed(&addresses)]);
+    let (directory, addresses) = (TestDir::new("stalled-log"), free_addresses(1));
+    directory.expect_exit(0, &["init", "cluster", "--at", &join_addresses(&addresses)]);
     let start = || {
         let mut cluster = Cluster::stopped(directory.0.join("cluster"), addresses.clone());
         let mut command = Command::new(crate::program());
@@ -26,7 +26,7 @@ fn a_node_with_a_stalled_log_serves_and_exits() {
         cluster
     };
     let mut cluster = start();
-    directory.ended(0, &["kv", "key", "1", "--config", "cluster/node-1.toml"]);
+    directory.expect_exit(0, &["kv", "key", "1", "--config", "cluster/node-1.toml"]);
     // A second process for the same node fails, and cannot print why.
     assert_eq!(start().until_exited(1).code(), Some(2));
     cluster.signal(1, Signal::TERM);

@@ -1,6 +1,6 @@
 //! Data directories that are lost while their nodes run, or between two starts.
 
-use super::cluster::{Cluster, PATIENCE, TestDir, listed, places, until_all};
+use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses, until_all};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence, kv,
@@ -12,19 +12,19 @@ use tokio::task::block_in_place;
 
 /// Three nodes from `found --disks-later`, whose files begin with `line`. None has a disk yet.
 fn without_disks(directory: &TestDir, algorithm: &str, line: &str) -> Cluster {
-    let places = places(3);
-    let at = listed(&places);
-    let found = [
+    let addresses = free_addresses(3);
+    let address_list = join_addresses(&addresses);
+    let bootstrap_args = [
         "found",
         "old",
         "--disks-later",
         "--at",
-        &at,
+        &address_list,
         "--algorithm",
         algorithm,
     ];
-    directory.ended(0, &found);
-    let cluster = Cluster::stopped(directory.0.join("old"), places);
+    directory.expect_exit(0, &bootstrap_args);
+    let cluster = Cluster::stopped(directory.0.join("old"), addresses);
     for node in 1..=3 {
         let file = cluster.config(node);
         let text = fs::read_to_string(&file).unwrap();
@@ -39,7 +39,7 @@ fn start_on_blank_volume(directory: &TestDir, cluster: &mut Cluster, node: u16) 
     let _ = fs::remove_dir_all(cluster.dir.join(format!("data-{node}")));
     fs::copy(file.with_extension("secret"), &file).unwrap();
     let format = ["node", "--format", "--config", file.to_str().unwrap()];
-    block_in_place(|| directory.ended(0, &format));
+    block_in_place(|| directory.expect_exit(0, &format));
     start(cluster, node);
 }
 
@@ -49,24 +49,25 @@ fn start(cluster: &mut Cluster, node: u16) {
 
 /// Waits until nodes 1 and 2 have confirmed each other, and checks that they do not serve.
 async fn both_wait_for_node_3(cluster: &Cluster, group: GroupId) {
-    let waits = |status: &Value| status["node"] == 3 || status["bootstrap_awaits"] == json!([3]);
-    until_all(cluster, "waits for node 3 alone", waits).await;
+    let is_waiting =
+        |status: &Value| status["node"] == 3 || status["bootstrap_awaits"] == json!([3]);
+    until_all(cluster, "waits for node 3 alone", is_waiting).await;
     let client = cluster.client("client").group(group);
     let put = |node| {
         let body: Bytes = kv::put(b"key", b"lost");
-        client.call_at(NodeId(node), ClientId(1), Sequence(1), body, PATIENCE)
+        client.call_at(NodeId(node), ClientId(1), Sequence(1), body, TIMEOUT)
     };
-    let answers = tokio::try_join!(put(1), put(2)).unwrap();
+    let responses = tokio::try_join!(put(1), put(2)).unwrap();
     let refused = Answer::Refused(Refusal::NotLeader(None));
-    assert_eq!(answers, (refused.clone(), refused));
+    assert_eq!(responses, (refused.clone(), refused));
 }
 
 async fn two_blank_disks_form_no_cluster(algorithm: &str, line: &str) {
     let directory = TestDir::new(&format!("blank-{algorithm}-{}", line.len()));
     let group = GroupId(line.starts_with("groups").into());
-    let kv = |words: &[&str]| {
-        let command = [&["kv", "--config", "old/node-3.toml"], words].concat();
-        block_in_place(|| directory.ended(0, &command))
+    let kv = |args: &[&str]| {
+        let command = [&["kv", "--config", "old/node-3.toml"], args].concat();
+        block_in_place(|| directory.expect_exit(0, &command))
     };
     let mut cluster = without_disks(&directory, algorithm, line);
     for node in 1..=3 {
@@ -90,12 +91,12 @@ async fn two_blank_disks_form_no_cluster(algorithm: &str, line: &str) {
     both_wait_for_node_3(&cluster, group).await;
     // The survivor comes back, and the blank nodes restart with the disks that they have learned.
     start(&mut cluster, 3);
-    let has_met_them = |status: &Value| {
+    let is_connected = |status: &Value| {
         let connected = status["connected"].as_array().unwrap().len();
         let rejected = status["transport"]["other_disk"].as_u64();
         status["node"] != 3 || connected == 2 || rejected >= Some(2)
     };
-    until_all(&cluster, "meets the blank nodes", has_met_them).await;
+    until_all(&cluster, "meets the blank nodes", is_connected).await;
     for node in [1, 2] {
         cluster.kill_node(node);
         start(&mut cluster, node);
@@ -134,10 +135,23 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
     ];
     let mut nodes = Vec::new();
     for (algorithm, line) in kinds {
-        let (directory, places) = (TestDir::new(&format!("deleted-{algorithm}")), places(1));
-        let at = listed(&places);
-        directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-        let mut cluster = Cluster::stopped(directory.0.join("old"), places);
+        let (directory, addresses) = (
+            TestDir::new(&format!("deleted-{algorithm}")),
+            free_addresses(1),
+        );
+        let address_list = join_addresses(&addresses);
+        directory.expect_exit(
+            0,
+            &[
+                "found",
+                "old",
+                "--at",
+                &address_list,
+                "--algorithm",
+                algorithm,
+            ],
+        );
+        let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
         let text = fs::read_to_string(cluster.config(1)).unwrap();
         fs::write(cluster.config(1), format!("{line}\n{text}")).unwrap();
         start(&mut cluster, 1);

@@ -1,6 +1,6 @@
 //! Nodes whose files differ in a setting that must be equal everywhere.
 
-use super::cluster::{Cluster, TestDir, inspect, listed, places, until_all};
+use super::cluster::{Cluster, TestDir, free_addresses, inspect, join_addresses, until_all};
 use std::{fs, path::Path};
 use tokio::task::block_in_place;
 
@@ -10,26 +10,40 @@ fn replace_in(file: &Path, from: &str, to: &str) {
     fs::write(file, text.replacen(from, to, 1)).unwrap();
 }
 
-/// Node 1 has the line `odd` where nodes 2 and 3 have `usual`.
-async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd): (&str, &str)) {
+/// Node 1 has the line `mismatched` where nodes 2 and 3 have `common`.
+async fn the_odd_node_does_not_serve(
+    algorithm: &str,
+    setting: &str,
+    (common, mismatched): (&str, &str),
+) {
     let directory = TestDir::new(&format!(
         "differ-{algorithm}-{setting}-{}",
-        odd.replace(['"', ' '], "")
+        mismatched.replace(['"', ' '], "")
     ));
-    let places = places(3);
-    let at = listed(&places);
-    directory.ended(0, &["found", "old", "--at", &at, "--algorithm", algorithm]);
-    let mut cluster = Cluster::stopped(directory.0.join("old"), places);
+    let addresses = free_addresses(3);
+    let address_list = join_addresses(&addresses);
+    directory.expect_exit(
+        0,
+        &[
+            "found",
+            "old",
+            "--at",
+            &address_list,
+            "--algorithm",
+            algorithm,
+        ],
+    );
+    let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
     for node in 1..=3 {
         if setting != "algorithm" {
             replace_in(
                 &cluster.config(node),
                 "node = ",
-                &format!("{usual}\nnode = "),
+                &format!("{common}\nnode = "),
             );
         }
         if node == 1 {
-            replace_in(&cluster.config(node), usual, odd);
+            replace_in(&cluster.config(node), common, mismatched);
         }
         cluster.start_node(node, crate::program().as_ref());
     }
@@ -42,8 +56,8 @@ async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd
         for node in 1..=3 {
             cluster.until_logged(node, &format!("the setting `{setting}` is"));
         }
-        let kv = |status, file, words: &[&str]| {
-            directory.ended(status, &[&["kv", "--config", file], words].concat())
+        let kv = |status, file, args: &[&str]| {
+            directory.expect_exit(status, &[&["kv", "--config", file], args].concat())
         };
         for key in ["a", "b", "c"] {
             kv(0, "old/node-2.toml", &[key, "value"]);
@@ -57,13 +71,13 @@ async fn the_odd_node_does_not_serve(algorithm: &str, setting: &str, (usual, odd
         let table = String::from_utf8(table.stdout).unwrap();
         assert!(table.contains(&format!("`{setting}`")), "{table}");
     });
-    let odd = inspect(&cluster.client("operator"), 1).await.unwrap();
-    let groups = odd["groups"].as_array().into_iter().flatten();
+    let mismatched = inspect(&cluster.client("operator"), 1).await.unwrap();
+    let groups = mismatched["groups"].as_array().into_iter().flatten();
     assert!(
         groups
-            .chain([&odd])
+            .chain([&mismatched])
             .all(|status| status["leader"].is_null()),
-        "{odd}"
+        "{mismatched}"
     );
 }
 
@@ -85,7 +99,7 @@ async fn a_node_with_another_algorithm_does_not_serve() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_other_settings_is_not_readmitted() {
-    for (algorithm, usual, odd, named) in [
+    for (algorithm, common, mismatched, expected) in [
         (
             "twophase",
             "shards = 4",
@@ -100,18 +114,18 @@ async fn a_node_with_other_settings_is_not_readmitted() {
         ),
     ] {
         let directory = TestDir::new(&format!("differ-rejoin-{algorithm}"));
-        let mut cluster = Cluster::found_with(&directory, algorithm, usual);
+        let mut cluster = Cluster::bootstrap_with(&directory, algorithm, common);
         until_all(&cluster, "is connected", |status| {
             status["connected"].as_array().unwrap().len() == 2
         })
         .await;
         cluster.kill_node(1);
-        replace_in(&cluster.config(1), usual, odd);
+        replace_in(&cluster.config(1), common, mismatched);
         let rejoin = ["node", "--config", "old/node-1.toml", "--rejoin", "old"];
-        let error = block_in_place(|| directory.ended(2, &rejoin));
-        assert!(error.contains(named), "{error}");
+        let error = block_in_place(|| directory.expect_exit(2, &rejoin));
+        assert!(error.contains(expected), "{error}");
         // Nothing was changed: the node starts on its disk again.
-        replace_in(&cluster.config(1), odd, usual);
+        replace_in(&cluster.config(1), mismatched, common);
         cluster.start_node(1, crate::program().as_ref());
         until_all(&cluster, "is connected again", |status| {
             status["connected"].as_array().unwrap().len() == 2
@@ -122,9 +136,9 @@ async fn a_node_with_other_settings_is_not_readmitted() {
 
 #[test]
 fn the_check_follows_the_references_in_the_node_file() {
-    let (directory, places) = (TestDir::new("references"), places(1));
-    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let mut cluster = Cluster::start(directory.0.join("old"), places);
+    let (directory, addresses) = (TestDir::new("references"), free_addresses(1));
+    directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
+    let mut cluster = Cluster::start(directory.0.join("old"), addresses);
     // Node 2 is in the log, but not in the file.
     cluster.add_node(&directory, 2);
     cluster.configure(&[("preferred_leaders", "[1, 9]")]);
@@ -135,12 +149,12 @@ fn the_check_follows_the_references_in_the_node_file() {
         cluster.config(1),
         ["node", "--config", "old/node-1.toml", "--check"],
     );
-    let said = directory.ended(2, &check);
-    assert!(said.contains("node 9, which is not a member"), "{said}");
+    let output = directory.expect_exit(2, &check);
+    assert!(output.contains("node 9, which is not a member"), "{output}");
     replace_in(&file, "[1, 9]", "[1, 2]");
-    directory.ended(0, &check);
+    directory.expect_exit(0, &check);
     let link = "[link]\nseed = 1\ncommands = [\"dealy 2 1ms\"]\n[identity]";
     replace_in(&file, "[identity]", link);
-    let said = directory.ended(2, &check);
-    assert!(said.contains("cannot read link command"), "{said}");
+    let output = directory.expect_exit(2, &check);
+    assert!(output.contains("cannot read link command"), "{output}");
 }

@@ -1,6 +1,6 @@
 //! Metrics, readiness and liveness of real nodes.
 
-use super::cluster::{Cluster, Load, PATIENCE, TestDir, listed, places};
+use super::cluster::{Cluster, Load, TIMEOUT, TestDir, free_addresses, join_addresses};
 use bench::app::bank;
 use bytes::Bytes;
 use consensus_core::{ClientId, Sequence, Wire as _, bank::Outcome, service::Answer};
@@ -14,27 +14,27 @@ use std::{
 };
 
 /// Returns status and body.
-fn ask(address: SocketAddr, request: &str) -> Option<(u16, String)> {
+fn http_request(address: SocketAddr, request: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     write!(stream, "{request} HTTP/1.1\r\nHost: node\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let status = answer.split(' ').nth(1)?.parse().ok()?;
-    let (_, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let status = response.split(' ').nth(1)?.parse().ok()?;
+    let (_, body) = response.split_once("\r\n\r\n")?;
     Some((status, body.to_owned()))
 }
 
 /// Retries until the response has this status.
 fn wait(address: SocketAddr, question: &str, status: u16) -> String {
-    block_retrying(PATIENCE, || match ask(address, question) {
-        Some((found, body)) if found == status => Ok(body),
+    block_retrying(TIMEOUT, || match http_request(address, question) {
+        Some((actual_status, body)) if actual_status == status => Ok(body),
         response => Err((question, response)),
     })
 }
 
 /// Gives each node of a cluster that does not run an address for its monitoring, and further lines.
 fn monitored(dir: &Path, lines: &str) -> [SocketAddr; 3] {
-    let free: [SocketAddr; 3] = places(3).try_into().unwrap();
+    let free: [SocketAddr; 3] = free_addresses(3).try_into().unwrap();
     for (node, address) in (1..).zip(free) {
         let file = dir.join(format!("node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
@@ -53,20 +53,20 @@ fn sum(pages: &[String], name: &str) -> f64 {
 #[test]
 fn a_node_with_several_groups_shows_each_and_hands_over_each() {
     let directory = TestDir::new("monitored-groups");
-    let places = places(3);
-    directory.ended(
+    let node_addresses = free_addresses(3);
+    directory.expect_exit(
         0,
         &[
             "found",
             "old",
             "--at",
-            &listed(&places),
+            &join_addresses(&node_addresses),
             "--algorithm",
             "raft",
         ],
     );
     let addresses = monitored(&directory.0.join("old"), "groups = 4\n");
-    let _cluster = Cluster::start(directory.0.join("old"), places);
+    let _cluster = Cluster::start(directory.0.join("old"), node_addresses);
     let pages = addresses.map(|address| {
         wait(address, "GET /readyz", 200);
         wait(address, "GET /metrics", 200)
@@ -82,25 +82,28 @@ fn a_node_with_several_groups_shows_each_and_hands_over_each() {
         }
     }
     let lead = ["members", "--config", "old/node-1.toml", "--lead", "3"];
-    let said = directory.ended(2, &lead);
-    assert!(said.contains("--group"), "{said}");
+    let output = directory.expect_exit(2, &lead);
+    assert!(output.contains("--group"), "{output}");
     let group_2 = [&lead[..], &["--group", "2"]].concat();
-    let said = directory.ended(0, &group_2);
-    assert!(said.contains("node 3 leads"), "{said}");
+    let output = directory.expect_exit(0, &group_2);
+    assert!(output.contains("node 3 leads"), "{output}");
     let unknown = [&lead[..], &["--group", "9"]].concat();
-    assert!(directory.ended(2, &unknown).contains("groups 1 to 4"));
+    assert!(directory.expect_exit(2, &unknown).contains("groups 1 to 4"));
 }
 
 /// Nothing can be written, so an alert must fire.
 #[test]
 fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
     let directory = TestDir::new("monitored-shards");
-    let places = places(3);
-    let found = ["found", "old", "--algorithm", "twophase", "--at"];
-    directory.ended(0, &[&found[..], &[&listed(&places)]].concat());
+    let node_addresses = free_addresses(3);
+    let bootstrap_args = ["found", "old", "--algorithm", "twophase", "--at"];
+    directory.expect_exit(
+        0,
+        &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
+    );
     let dir = directory.0.join("old");
     let addresses = monitored(&dir, "shards = 2\n");
-    let mut cluster = Cluster::stopped(dir, places);
+    let mut cluster = Cluster::stopped(dir, node_addresses);
     let program = Path::new(crate::program());
     cluster.start_node(1, program);
     wait(addresses[0], "GET /livez", 200);
@@ -120,12 +123,22 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
         ("threephase", "the coordinator: no connection to node 1"),
     ] {
         let directory = TestDir::new(&format!("monitored-{algorithm}"));
-        let places = places(3);
-        let at = listed(&places);
-        directory.ended(0, &["found", "old", "--algorithm", algorithm, "--at", &at]);
+        let addresses = free_addresses(3);
+        let address_list = join_addresses(&addresses);
+        directory.expect_exit(
+            0,
+            &[
+                "found",
+                "old",
+                "--algorithm",
+                algorithm,
+                "--at",
+                &address_list,
+            ],
+        );
         let dir = directory.0.join("old");
         let [first, second, _] = monitored(&dir, "");
-        let mut cluster = Cluster::stopped(dir, places);
+        let mut cluster = Cluster::stopped(dir, addresses);
         let program = Path::new(crate::program());
         cluster.start_node(1, program);
         assert!(wait(first, "GET /readyz", 503).contains("cannot reach"));
@@ -145,9 +158,12 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
 async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     const PAUSE: Duration = Duration::from_millis(20);
     let directory = TestDir::new("monitored-coordinator");
-    let places = places(5);
-    let found = ["found", "old", "--algorithm", "twophase", "--at"];
-    directory.ended(0, &[&found[..], &[&listed(&places)]].concat());
+    let node_addresses = free_addresses(5);
+    let bootstrap_args = ["found", "old", "--algorithm", "twophase", "--at"];
+    directory.expect_exit(
+        0,
+        &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
+    );
     let dir = directory.0.join("old");
     let coordinator = "coordinator = \"replicated\"\n";
     let addresses = monitored(&dir, coordinator);
@@ -156,31 +172,31 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
         let config = fs::read_to_string(&file).unwrap();
         fs::write(&file, format!("{coordinator}{config}")).unwrap();
     }
-    let mut cluster = Cluster::start(dir, places);
+    let mut cluster = Cluster::start(dir, node_addresses);
 
-    // Nodes 1 and 2 take part. From then on they have heard of a coordinator.
+    // Nodes 1 and 2 take part in a transaction, and thereby learn of a coordinator.
     let client = cluster.client("client");
     let question = bank::body(&bank::transfer(2, 0, 1, Bytes::new()));
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let timeout = PATIENCE / 30;
-        let called = client.call(ClientId(1), Sequence(1), question.clone(), timeout);
-        let answer = called.await;
-        if let Ok(Answer::Done(told)) = &answer
-            && let Ok(Outcome::Committed { .. }) = Outcome::decode(told.clone())
+        let timeout = TIMEOUT / 30;
+        let call = client.call(ClientId(1), Sequence(1), question.clone(), timeout);
+        let response = call.await;
+        if let Ok(Answer::Done(encoded)) = &response
+            && let Ok(Outcome::Committed { .. }) = Outcome::decode(encoded.clone())
         {
             break;
         }
-        assert!(Instant::now() < until, "{answer:?}");
+        assert!(Instant::now() < until, "{response:?}");
         tokio::time::sleep(PAUSE).await;
     }
 
     cluster.kill_node(4);
     cluster.kill_node(5);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let pages = [0, 1, 2].map(|node: usize| wait(addresses[node], "GET /metrics", 200));
-        // The alert reads the highest value, and needs one.
+        // The alert takes the maximum of this metric, so at least one node must export it.
         if sum(&pages, "consensus_leader_known ") == 0.0 {
             let page = &pages[2];
             assert!(page.contains("\nconsensus_leader_known 0\n"), "{page}");
@@ -196,7 +212,7 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_report_their_health() {
     let directory = TestDir::new("monitor");
-    let mut cluster = Cluster::found(&directory, "raft");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
     cluster.kill();
     let free = monitored(&cluster.dir, "");
     let program = Path::new(crate::program());
@@ -208,7 +224,7 @@ async fn nodes_report_their_health() {
     cluster.start_node(3, program);
     wait(free[0], "GET /readyz", 200);
     let load = Load::start(cluster.client("client"));
-    load.more(50).await;
+    load.wait_for_writes(50).await;
     let written = load.end().await;
 
     let pages = free.map(|address| wait(address, "GET /metrics", 200));
@@ -221,10 +237,10 @@ async fn nodes_report_their_health() {
     assert_eq!(wait(free[0], "POST /metrics", 405), "GET only\n");
     assert!(wait(free[0], "GET /", 404).contains("/metrics"));
 
-    let table = directory.ended(0, &["inspect", "--config", "old/node-2.toml"]);
+    let table = directory.expect_exit(0, &["inspect", "--config", "old/node-2.toml"]);
     assert_eq!(table.matches("leader").count(), 1, "{table}");
     assert_eq!(table.matches("follower").count(), 2, "{table}");
     cluster.stop_node(3);
-    let said = directory.ended(1, &["inspect", "--config", "old/node-2.toml", "--json"]);
-    assert!(said.contains("problem: node 3"), "{said}");
+    let output = directory.expect_exit(1, &["inspect", "--config", "old/node-2.toml", "--json"]);
+    assert!(output.contains("problem: node 3"), "{output}");
 }

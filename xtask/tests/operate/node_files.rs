@@ -19,7 +19,7 @@ struct Cluster(TestDir);
 impl Cluster {
     fn new() -> Self {
         let cluster = Self(TestDir::plain("files"));
-        cluster.done(&["certs", "certs"]);
+        cluster.expect_success(&["certs", "certs"]);
         let addresses = free_addresses(3);
         for node in 1..=3 {
             let text = node_config(node, &addresses);
@@ -43,15 +43,15 @@ impl Cluster {
     }
 
     /// Standard error of a command that has succeeded.
-    fn done(&self, words: &[&str]) -> String {
-        let output = self.0.run(words);
-        assert_eq!(output.status.code(), Some(0), "{words:?}: {output:?}");
+    fn expect_success(&self, args: &[&str]) -> String {
+        let output = self.0.run(args);
+        assert_eq!(output.status.code(), Some(0), "{args:?}: {output:?}");
         String::from_utf8(output.stderr).unwrap()
     }
 
     /// Standard error of a command that was rejected.
-    fn refused(&self, words: &[&str]) -> String {
-        self.0.ended(2, words)
+    fn expect_rejection(&self, args: &[&str]) -> String {
+        self.0.expect_exit(2, args)
     }
 }
 
@@ -59,28 +59,31 @@ impl Cluster {
 fn a_disk_is_made_once_in_a_nodes_life() {
     let cluster = Cluster::new();
     let format = ["node", "--config", "3.toml", "--format"];
-    let said = cluster.done(&format);
-    let disk = said.trim().rsplit(' ').next().unwrap();
-    assert_eq!(disk.len(), 32, "{said}");
+    let output = cluster.expect_success(&format);
+    let disk = output.trim().rsplit(' ').next().unwrap();
+    assert_eq!(disk.len(), 32, "{output}");
     let config = fs::read_to_string(cluster.file("3.toml")).unwrap();
     assert!(
         config.starts_with(&format!("disk = \"{disk}\"\n")),
         "{config}"
     );
     // As the help text says, formatting twice is harmless.
-    assert!(cluster.done(&format).contains("already"));
+    assert!(cluster.expect_success(&format).contains("already"));
     assert_eq!(fs::read_to_string(cluster.file("3.toml")).unwrap(), config);
 
     fs::remove_dir_all(cluster.file("data-3")).unwrap();
-    let said = cluster.refused(&format);
-    assert!(said.contains(disk) && said.contains("--rejoin"), "{said}");
+    let output = cluster.expect_rejection(&format);
+    assert!(
+        output.contains(disk) && output.contains("--rejoin"),
+        "{output}"
+    );
     assert!(!cluster.file("data-3").exists());
     for start in [
         &["node", "--config", "3.toml"][..],
         &["node", "--config", "3.toml", "--check"],
     ] {
-        let said = cluster.refused(start);
-        assert!(said.contains("a blank disk has forgotten"), "{said}");
+        let output = cluster.expect_rejection(start);
+        assert!(output.contains("a blank disk has forgotten"), "{output}");
     }
 
     fs::write(
@@ -88,18 +91,18 @@ fn a_disk_is_made_once_in_a_nodes_life() {
         config.replace(&format!("disk = \"{disk}\"\n"), ""),
     )
     .unwrap();
-    cluster.done(&format);
+    cluster.expect_success(&format);
 }
 
 #[test]
 fn a_check_names_every_problem_and_changes_nothing() {
     let cluster = Cluster::new();
     let check = ["node", "--config", "1.toml", "--check"];
-    let said = cluster.refused(&check);
-    assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(said.contains("holds no log; format it"), "{said}");
+    let output = cluster.expect_rejection(&check);
+    assert_eq!(output.lines().count(), 1, "{output}");
+    assert!(output.contains("holds no log; format it"), "{output}");
     assert!(!cluster.file("data-1").exists());
-    cluster.done(&["node", "--config", "1.toml", "--format"]);
+    cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     let names = || {
         let entries = fs::read_dir(cluster.file("data-1")).unwrap();
         let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
@@ -107,28 +110,28 @@ fn a_check_names_every_problem_and_changes_nothing() {
         names
     };
     let before = names();
-    cluster.done(&check);
+    cluster.expect_success(&check);
     assert_eq!(names(), before);
 
-    let good = fs::read_to_string(cluster.file("1.toml")).unwrap();
-    let listen = good.split('"').nth(5).unwrap().to_owned();
-    let taken = UdpSocket::bind(&listen).unwrap();
-    let bad = good
+    let valid = fs::read_to_string(cluster.file("1.toml")).unwrap();
+    let listen = valid.split('"').nth(5).unwrap().to_owned();
+    let occupied = UdpSocket::bind(&listen).unwrap();
+    let bad = valid
         .replace("\"raft\"", "\"craft\"")
         .replace("node-1.key", "node-2.key");
     let bad = bad.replacen("[[peer]]\nnode = 2", "[[peer]]\nnode = 3", 1);
     fs::write(cluster.file("1.toml"), bad).unwrap();
-    let said = cluster.refused(&check);
+    let output = cluster.expect_rejection(&check);
     for problem in [
         "algorithm `craft` is not one of",
         "node 3 has two [[peer]] entries",
         "is not that of the certificate in",
         &format!("cannot listen at {listen}"),
     ] {
-        let lines = said.lines().filter(|line| line.contains(problem));
-        assert_eq!(lines.count(), 1, "{problem}: {said}");
+        let lines = output.lines().filter(|line| line.contains(problem));
+        assert_eq!(lines.count(), 1, "{problem}: {output}");
     }
-    drop(taken);
+    drop(occupied);
 }
 
 /// A removed initial member keeps its entry, and another node may have its address by then. With
@@ -149,16 +152,19 @@ fn two_nodes_at_one_address_keep_only_a_group_with_fixed_members_from_its_start(
 
     fs::write(&file, text.replace("\"raft\"", "\"paxos\"")).unwrap();
     for command in [&node[..], &check] {
-        let said = cluster.refused(command);
+        let output = cluster.expect_rejection(command);
         assert!(
-            said.contains(&shared) && !said.contains("removed"),
-            "{said}"
+            output.contains(&shared) && !output.contains("removed"),
+            "{output}"
         );
     }
     fs::write(&file, &text).unwrap();
-    cluster.done(&[&node[..], &["--format"]].concat());
-    let said = cluster.refused(&check);
-    assert!(said.contains(&shared) && said.contains("removed"), "{said}");
+    cluster.expect_success(&[&node[..], &["--format"]].concat());
+    let output = cluster.expect_rejection(&check);
+    assert!(
+        output.contains(&shared) && output.contains("removed"),
+        "{output}"
+    );
     let log = cluster.file("data-1/0000000000000001.wal");
     let node = cluster.start("1.toml", || log.exists());
     drop(node);
@@ -172,43 +178,44 @@ fn a_check_names_a_file_that_the_node_cannot_write() {
     }
     let cluster = Cluster::new();
     let node = ["node", "--config", "1.toml"];
-    cluster.done(&[&node[..], &["--format"]].concat());
+    cluster.expect_success(&[&node[..], &["--format"]].concat());
     let lock = cluster.file("data-1/lock");
     fs::write(&lock, "").unwrap();
     fs::set_permissions(&lock, fs::Permissions::from_mode(0o400)).unwrap();
-    let said = cluster.refused(&[&node[..], &["--check"]].concat());
-    assert!(said.contains("cannot lock data-1/lock"), "{said}");
-    assert!(cluster.refused(&node).contains("data-1/lock"));
+    let output = cluster.expect_rejection(&[&node[..], &["--check"]].concat());
+    assert!(output.contains("cannot lock data-1/lock"), "{output}");
+    assert!(cluster.expect_rejection(&node).contains("data-1/lock"));
 }
 
-/// A service manager repeats it, and each counted start is one after a crash for those who watch the node.
+/// A service manager retries a failed start, and monitoring would take each counted start for a
+/// crash.
 #[test]
 fn a_start_that_cannot_succeed_is_not_counted() {
     let cluster = Cluster::new();
     let node = ["node", "--config", "1.toml"];
-    cluster.done(&[&node[..], &["--format"]].concat());
+    cluster.expect_success(&[&node[..], &["--format"]].concat());
     let before = fs::read(cluster.file("data-1/identity")).unwrap();
     let file = cluster.file("1.toml");
-    let good = fs::read_to_string(&file).unwrap();
-    let refused = |text: &str, why: &str| {
+    let valid = fs::read_to_string(&file).unwrap();
+    let refused = |text: &str, reason: &str| {
         fs::write(&file, text).unwrap();
-        let said = cluster.refused(&node);
-        assert!(said.contains(why), "{said}");
+        let output = cluster.expect_rejection(&node);
+        assert!(output.contains(reason), "{output}");
         assert_eq!(fs::read(cluster.file("data-1/identity")).unwrap(), before);
         assert!(!cluster.file("data-1/0000000000000001.wal").exists());
     };
-    refused(&good.replace("certs/node-1.", "certs/node-2."), "node/2");
+    refused(&valid.replace("certs/node-1.", "certs/node-2."), "node/2");
 
     let monitor = TcpListener::bind("127.0.0.1:0").unwrap();
-    let at = monitor.local_addr().unwrap();
-    let monitored = format!("monitor = \"{at}\"\n{good}");
-    refused(&monitored, &format!("cannot listen at {at}"));
-    let listen = good.split("listen = \"").nth(1).unwrap();
+    let address = monitor.local_addr().unwrap();
+    let monitored = format!("monitor = \"{address}\"\n{valid}");
+    refused(&monitored, &format!("cannot listen at {address}"));
+    let listen = valid.split("listen = \"").nth(1).unwrap();
     let (listen, _) = listen.split_once('"').unwrap();
-    let _taken = UdpSocket::bind(listen).unwrap();
-    refused(&good, &format!("cannot listen at {listen}"));
-    for taken in [listen, &at.to_string()] {
-        refused(&monitored, &format!("cannot listen at {taken}"));
+    let _occupied = UdpSocket::bind(listen).unwrap();
+    refused(&valid, &format!("cannot listen at {listen}"));
+    for occupied in [listen, &address.to_string()] {
+        refused(&monitored, &format!("cannot listen at {occupied}"));
     }
 }
 
@@ -222,12 +229,16 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
     assert_eq!(mode & 0o777, 0o700);
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let before = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
-    cluster.done(&["certs", "certs", "--renew", "--days", "7"]);
+    cluster.expect_success(&["certs", "certs", "--renew", "--days", "7"]);
     let after = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
     assert!(before.0 != after.0 && before.1 == after.1 && before.2 == after.2);
-    cluster.done(&["node", "--config", "1.toml", "--format"]);
-    cluster.done(&["node", "--config", "1.toml", "--check"]);
-    assert!(cluster.refused(&["certs", "certs"]).contains("--renew"));
+    cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
+    cluster.expect_success(&["node", "--config", "1.toml", "--check"]);
+    assert!(
+        cluster
+            .expect_rejection(&["certs", "certs"])
+            .contains("--renew")
+    );
 }
 
 /// Otherwise `--renew | head -1` leaves nodes whose certificates expire without notice.
@@ -237,7 +248,9 @@ fn all_certificates_are_renewed_also_when_no_one_reads_the_list() {
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
     let before = names.map(read);
-    let status = cluster.0.ended_unread(&["certs", "certs", "--renew"]);
+    let status = cluster
+        .0
+        .exit_code_with_closed_stdout(&["certs", "certs", "--renew"]);
     assert_eq!(status, Some(0));
     for (name, before) in names.into_iter().zip(before) {
         assert_ne!(read(name), before, "{name}");
@@ -250,7 +263,7 @@ fn cluster_is_created_even_if_the_output_is_not_read() {
     let cluster = Cluster::new();
     let hosts = "db1:4700,db2:4700";
     let found = ["found", "new/", "--disks-later", "--at", hosts];
-    assert_eq!(cluster.0.ended_unread(&found), Some(0));
+    assert_eq!(cluster.0.exit_code_with_closed_stdout(&found), Some(0));
     let config = fs::read_to_string(cluster.file("new/node-2.toml")).unwrap();
     assert!(!config.contains("disk =") && !cluster.file("new/data-2").exists());
     // The host name may resolve to IPv4 addresses, IPv6 addresses or both.
@@ -264,10 +277,10 @@ fn commands_to_paste_are_quoted() {
         .0
         .run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
     assert!(output.status.success());
-    let said = String::from_utf8(output.stdout).unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(
-        said.contains("--config 'my cluster/node-1.toml'\n"),
-        "{said}"
+        stdout.contains("--config 'my cluster/node-1.toml'\n"),
+        "{stdout}"
     );
 }
 
@@ -278,16 +291,19 @@ fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
         .0
         .command(&["node", "--config", "1.toml", "--format"]);
     let output = format.env("RUST_LOG", "raft=verbose").output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(said.contains("`raft=verbose` selects nothing"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(0), "{stderr}");
+    assert!(
+        stderr.contains("`raft=verbose` selects nothing"),
+        "{stderr}"
+    );
 }
 
 #[test]
 fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
     let cluster = Cluster::new();
-    let found = ["found", "new", "--disks-later", "--at", "db1:4700"];
-    cluster.done(&[&found[..], &["--algorithm", "Multi-Paxos"]].concat());
+    let bootstrap_args = ["found", "new", "--disks-later", "--at", "db1:4700"];
+    cluster.expect_success(&[&bootstrap_args[..], &["--algorithm", "Multi-Paxos"]].concat());
     let config = fs::read_to_string(cluster.file("new/node-1.toml")).unwrap();
     assert!(config.contains("algorithm = \"multipaxos\"\n"), "{config}");
 }
@@ -296,16 +312,16 @@ fn a_cluster_is_created_by_the_usual_name_of_its_algorithm() {
 #[test]
 fn the_directory_of_a_node_that_runs_is_not_replaced() {
     let cluster = Cluster::new();
-    cluster.done(&["node", "--config", "1.toml", "--format"]);
+    cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     let log = cluster.file("data-1/0000000000000001.wal");
     let node = cluster.start("1.toml", || log.exists());
     let output = cluster
         .0
         .run(&["node", "--config", "1.toml", "--rejoin", "certs"]);
     drop(node);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("is open elsewhere"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("is open elsewhere"), "{stderr}");
     assert!(!cluster.file("data-1.damaged-1").exists());
 }
 
@@ -313,11 +329,11 @@ fn the_directory_of_a_node_that_runs_is_not_replaced() {
 #[test]
 fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
     let cluster = Cluster::new();
-    cluster.done(&["node", "--config", "1.toml", "--format"]);
+    cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     // Nothing can be written in place of a directory.
     fs::create_dir(cluster.file("1.toml.new")).unwrap();
-    let said = cluster.refused(&["node", "--config", "1.toml", "--rejoin", "certs"]);
-    assert!(said.contains("cannot write 1.toml"), "{said}");
+    let output = cluster.expect_rejection(&["node", "--config", "1.toml", "--rejoin", "certs"]);
+    assert!(output.contains("cannot write 1.toml"), "{output}");
     assert!(cluster.file("data-1/identity").exists());
     assert!(!cluster.file("data-1.damaged-1").exists());
 }
@@ -325,24 +341,29 @@ fn a_rejoin_that_cannot_write_the_file_changes_nothing() {
 #[test]
 fn a_new_node_among_the_initial_members_is_rejected_by_the_check_and_by_the_start() {
     let cluster = Cluster::new();
-    cluster.done(&["node", "--config", "3.toml", "--format"]);
+    cluster.expect_success(&["node", "--config", "3.toml", "--format"]);
     let file = cluster.file("3.toml");
     let text = fs::read_to_string(&file).unwrap();
     let text = format!("joins = \"new\"\n{text}");
     fs::write(&file, &text).unwrap();
-    for more in [&["--check"][..], &[]] {
-        let said = cluster.refused(&[&["node", "--config", "3.toml"], more].concat());
-        assert!(said.contains("[[peer]] for node 3 itself"), "{said}");
+    for extra_args in [&["--check"][..], &[]] {
+        let output =
+            cluster.expect_rejection(&[&["node", "--config", "3.toml"], extra_args].concat());
+        assert!(output.contains("[[peer]] for node 3 itself"), "{output}");
     }
     let (others, _) = text.rsplit_once("[[peer]]").unwrap();
     fs::write(&file, others).unwrap();
-    cluster.done(&["node", "--config", "3.toml", "--check"]);
+    cluster.expect_success(&["node", "--config", "3.toml", "--check"]);
 
-    let (none, _) = text.split_once("[[peer]]").unwrap();
-    fs::write(&file, none).unwrap();
-    for more in [&["--check"][..], &[]] {
-        let said = cluster.refused(&[&["node", "--config", "3.toml"], more].concat());
-        assert!(said.contains("no [[peer]] for any other node"), "{said}");
+    let (without_peers, _) = text.split_once("[[peer]]").unwrap();
+    fs::write(&file, without_peers).unwrap();
+    for extra_args in [&["--check"][..], &[]] {
+        let output =
+            cluster.expect_rejection(&[&["node", "--config", "3.toml"], extra_args].concat());
+        assert!(
+            output.contains("no [[peer]] for any other node"),
+            "{output}"
+        );
     }
 }
 
@@ -351,14 +372,14 @@ fn certificates_that_could_not_all_be_written_are_made_again() {
     let cluster = Cluster::new();
     // Nothing can be written in place of a directory.
     fs::create_dir_all(cluster.file("new/node-2.pem")).unwrap();
-    let said = cluster.refused(&["certs", "new"]);
-    assert!(said.contains("node-2.pem"), "{said}");
+    let output = cluster.expect_rejection(&["certs", "new"]);
+    assert!(output.contains("node-2.pem"), "{output}");
     fs::remove_dir(cluster.file("new/node-2.pem")).unwrap();
-    cluster.done(&["certs", "new"]);
-    cluster.done(&["certs", "new", "--renew"]);
+    cluster.expect_success(&["certs", "new"]);
+    cluster.expect_success(&["certs", "new", "--renew"]);
 }
 
-/// At a node, `ca.key` is not among its files.
+/// A node's directory normally has no `ca.key`.
 #[test]
 fn certificates_of_another_cluster_replace_no_file() {
     let cluster = Cluster::new();
@@ -371,17 +392,17 @@ fn certificates_of_another_cluster_replace_no_file() {
         files
     };
     let before = all();
-    let said = cluster.refused(&["certs", "certs"]);
-    assert!(said.contains("--renew"), "{said}");
+    let output = cluster.expect_rejection(&["certs", "certs"]);
+    assert!(output.contains("--renew"), "{output}");
     assert!(all() == before, "the files are the same");
 
     // A directory of the user's own, whatever its name.
     fs::create_dir_all(cluster.file("new/unfinished/mine")).unwrap();
-    cluster.done(&["certs", "new"]);
+    cluster.expect_success(&["certs", "new"]);
     assert!(cluster.file("new/unfinished/mine").exists());
 }
 
-/// By a power loss, while the files were copied to their places.
+/// Simulates a power loss while the files were being copied to their final paths.
 #[test]
 fn certificates_whose_creation_was_interrupted_are_created_again() {
     let cluster = Cluster::new();
@@ -389,37 +410,37 @@ fn certificates_whose_creation_was_interrupted_are_created_again() {
     fs::create_dir(cluster.file("new")).unwrap();
     fs::rename(cluster.file("certs"), &unfinished).unwrap();
     let read = |name: &str| fs::read(unfinished.join(name)).unwrap();
-    let (whole, half) = (read("ca.pem"), read("client.key"));
-    fs::write(cluster.file("new/ca.pem"), &whole).unwrap();
+    let (ca_pem, half) = (read("ca.pem"), read("client.key"));
+    fs::write(cluster.file("new/ca.pem"), &ca_pem).unwrap();
     fs::write(cluster.file("new/client.key"), &half[..half.len() / 2]).unwrap();
-    cluster.done(&["certs", "new"]);
+    cluster.expect_success(&["certs", "new"]);
     assert!(!unfinished.exists());
-    assert_ne!(fs::read(cluster.file("new/ca.pem")).unwrap(), whole);
-    cluster.done(&["certs", "new", "--renew"]);
+    assert_ne!(fs::read(cluster.file("new/ca.pem")).unwrap(), ca_pem);
+    cluster.expect_success(&["certs", "new", "--renew"]);
 }
 
 /// The operator has mixed up the files of two clusters.
 #[test]
 fn a_start_with_another_clusters_files_changes_nothing_in_the_directory() {
     let cluster = Cluster::new();
-    let at: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
-    let at = at.join(",");
-    cluster.done(&["found", "a", "--disks-later", "--at", &at]);
-    cluster.done(&["found", "b", "--at", &at]);
+    let address_list: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
+    let address_list = address_list.join(",");
+    cluster.expect_success(&["found", "a", "--disks-later", "--at", &address_list]);
+    cluster.expect_success(&["found", "b", "--at", &address_list]);
     let config = ["node", "--config", "a/node-1.toml"];
-    cluster.done(&[&config[..], &["--format"]].concat());
+    cluster.expect_success(&[&config[..], &["--format"]].concat());
     let file = cluster.file("a/data-1/founding");
     let read = || fs::read_to_string(&file).unwrap_or_default();
-    let has_founded = || read().contains("protocol raft");
-    let node = cluster.start("a/node-1.toml", has_founded);
+    let is_bootstrapped = || read().contains("protocol raft");
+    let node = cluster.start("a/node-1.toml", is_bootstrapped);
     drop(node);
 
     let before = read();
     let other = fs::read_to_string(cluster.file("b/node-1.toml")).unwrap();
     let other = other.replace("\"data-1\"", "\"../a/data-1\"");
     fs::write(cluster.file("b/node-1.toml"), other).unwrap();
-    let said = cluster.refused(&["node", "--config", "b/node-1.toml"]);
-    assert!(said.contains("belongs to cluster"), "{said}");
+    let output = cluster.expect_rejection(&["node", "--config", "b/node-1.toml"]);
+    assert!(output.contains("belongs to cluster"), "{output}");
     assert_eq!(read(), before);
 }
 
@@ -434,18 +455,18 @@ fn a_rejoin_that_no_group_can_grant_leaves_the_directory_in_its_place() {
         is_left_in_place(&cluster, "1.toml", "certs", "has fixed members");
         fs::remove_dir_all(cluster.file("data-1")).unwrap();
     }
-    let at = free_addresses(1)[0].to_string();
-    cluster.done(&["found", "one", "--at", &at]);
+    let address = free_addresses(1)[0].to_string();
+    cluster.expect_success(&["found", "one", "--at", &address]);
     is_left_in_place(&cluster, "one/node-1.toml", "one", "only other nodes");
 }
 
-fn is_left_in_place(cluster: &Cluster, config: &str, operator: &str, why: &str) {
+fn is_left_in_place(cluster: &Cluster, config: &str, operator: &str, reason: &str) {
     let node = ["node", "--config", config];
-    cluster.done(&[&node[..], &["--format"]].concat());
+    cluster.expect_success(&[&node[..], &["--format"]].concat());
     let data = cluster.file(config).with_file_name("data-1");
     let before = fs::read(data.join("identity")).unwrap();
-    let said = cluster.refused(&[&node[..], &["--rejoin", operator]].concat());
-    assert!(said.contains(why), "{said}");
+    let output = cluster.expect_rejection(&[&node[..], &["--rejoin", operator]].concat());
+    assert!(output.contains(reason), "{output}");
     assert_eq!(fs::read(data.join("identity")).unwrap(), before);
     assert!(!data.with_file_name("data-1.damaged-1").exists());
 }
@@ -459,21 +480,24 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
     let node = ["node", "--config", "1.toml"];
     let formatted = [&node[..], &["--format"]].concat();
     let checked = [&node[..], &["--check"]].concat();
-    cluster.done(&formatted);
+    cluster.expect_success(&formatted);
     let identity = cluster.file("data-1/identity");
     let mut bytes = fs::read(&identity).unwrap();
     bytes.iter_mut().for_each(|byte| *byte ^= 1);
     fs::write(&identity, bytes).unwrap();
     for command in [&node[..], &checked, &formatted] {
-        let said = cluster.refused(command);
-        assert!(said.contains("is damaged at byte"), "{said}");
-        assert!(!said.contains("rejoin"), "{said}");
+        let output = cluster.expect_rejection(command);
+        assert!(output.contains("is damaged at byte"), "{output}");
+        assert!(!output.contains("rejoin"), "{output}");
     }
     fs::remove_dir_all(cluster.file("data-1")).unwrap();
     for command in [&checked, &formatted] {
-        let said = cluster.refused(command);
-        assert!(said.contains("restore the old data directory"), "{said}");
-        assert!(!said.contains("rejoin"), "{said}");
+        let output = cluster.expect_rejection(command);
+        assert!(
+            output.contains("restore the old data directory"),
+            "{output}"
+        );
+        assert!(!output.contains("rejoin"), "{output}");
     }
 }
 
@@ -481,27 +505,27 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
 #[test]
 fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
     let cluster = Cluster::new();
-    let at: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
-    let found = ["found", "new", "--algorithm", "twophase", "--at"];
-    cluster.done(&[&found[..], &[&at.join(",")]].concat());
-    let founding = |node| cluster.file(&format!("new/data-{node}/founding"));
-    let damaged = founding(2);
+    let address_list: Vec<_> = free_addresses(3).iter().map(ToString::to_string).collect();
+    let bootstrap_args = ["found", "new", "--algorithm", "twophase", "--at"];
+    cluster.expect_success(&[&bootstrap_args[..], &[&address_list.join(",")]].concat());
+    let bootstrap_file = |node| cluster.file(&format!("new/data-{node}/founding"));
+    let damaged = bootstrap_file(2);
     let mut bytes = fs::read(&damaged).unwrap();
     bytes[20] ^= 1;
     fs::write(&damaged, bytes).unwrap();
     let node = ["node", "--config", "new/node-2.toml"];
     let check = [&node[..], &["--check"]].concat();
     for command in [&node[..], &check] {
-        let said = cluster.refused(command);
-        assert!(said.contains("founders have the same file"), "{said}");
+        let output = cluster.expect_rejection(command);
+        assert!(output.contains("founders have the same file"), "{output}");
         assert!(
-            said.contains("unless one of the two has replaced"),
-            "{said}"
+            output.contains("unless one of the two has replaced"),
+            "{output}"
         );
-        assert!(!said.contains("rejoin"), "{said}");
+        assert!(!output.contains("rejoin"), "{output}");
     }
-    fs::copy(founding(1), damaged).unwrap();
-    cluster.done(&check);
+    fs::copy(bootstrap_file(1), damaged).unwrap();
+    cluster.expect_success(&check);
 }
 
 /// This happens after a `--rejoin` to which the group did not respond.
@@ -510,18 +534,18 @@ fn a_start_on_another_disk_names_the_directory_with_the_right_one() {
     let cluster = Cluster::new();
     let node = ["node", "--config", "1.toml"];
     let format = [&node[..], &["--format"]].concat();
-    cluster.done(&format);
+    cluster.expect_success(&format);
     fs::rename(cluster.file("data-1"), cluster.file("data-1.damaged-1")).unwrap();
     let file = cluster.file("1.toml");
     let text = fs::read_to_string(&file).unwrap();
-    let (_, without) = text.split_once('\n').unwrap();
-    fs::write(&file, without).unwrap();
-    cluster.done(&format);
+    let (_, without_first_line) = text.split_once('\n').unwrap();
+    fs::write(&file, without_first_line).unwrap();
+    cluster.expect_success(&format);
     fs::write(&file, text).unwrap();
-    for more in [&[][..], &["--check"]] {
-        let said = cluster.refused(&[&node[..], more].concat());
-        assert!(said.contains("founded its group with disk"), "{said}");
-        assert!(said.contains("restore data-1.damaged-1,"), "{said}");
+    for extra_args in [&[][..], &["--check"]] {
+        let output = cluster.expect_rejection(&[&node[..], extra_args].concat());
+        assert!(output.contains("founded its group with disk"), "{output}");
+        assert!(output.contains("restore data-1.damaged-1,"), "{output}");
     }
     assert!(!cluster.file("data-1/founding").exists());
 }
@@ -536,14 +560,14 @@ fn shards_with_a_coordinator_elsewhere_are_rejected() {
     let text = text.replace("\"raft\"", "\"twophase\"\nshards = 4");
     let node = ["node", "--config", "1.toml"];
     fs::write(&file, &text).unwrap();
-    cluster.done(&[&node[..], &["--format"]].concat());
+    cluster.expect_success(&[&node[..], &["--format"]].concat());
     let text = fs::read_to_string(&file).unwrap();
     for coordinator in ["apart", "replicated"] {
         fs::write(&file, format!("coordinator = \"{coordinator}\"\n{text}")).unwrap();
-        for more in [&[][..], &["--check"]] {
-            let said = cluster.refused(&[&node[..], more].concat());
-            assert_eq!(said.lines().count(), 1, "{said}");
-            assert!(said.contains("cannot be used with shards"), "{said}");
+        for extra_args in [&[][..], &["--check"]] {
+            let output = cluster.expect_rejection(&[&node[..], extra_args].concat());
+            assert_eq!(output.lines().count(), 1, "{output}");
+            assert!(output.contains("cannot be used with shards"), "{output}");
         }
     }
 }

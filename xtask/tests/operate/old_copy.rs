@@ -6,8 +6,8 @@ use std::{fs, process::Command};
 #[test]
 fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
     let directory = TestDir::new("old-copy");
-    let mut cluster = Cluster::found(&directory, "raft");
-    let write = || directory.ended(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
+    let write = || directory.expect_exit(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
     let program = crate::program().as_ref();
     let (data, copy) = (cluster.dir.join("data-3"), cluster.dir.join("copy"));
     // Without node 2, every write needs node 3.
@@ -24,7 +24,7 @@ fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
 
     cluster.start_node(3, program);
     assert_eq!(cluster.until_exited(3).code(), Some(1));
-    let output = directory.ended(2, &["node", "--config", "old/node-3.toml"]);
+    let output = directory.expect_exit(2, &["node", "--config", "old/node-3.toml"]);
     assert!(output.contains("is an old copy or a clone"), "{output}");
     cluster.start_node(2, program);
     cluster.rejoin_node(3);

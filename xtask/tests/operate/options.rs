@@ -7,7 +7,7 @@ use tokio::task::block_in_place;
 #[tokio::test(flavor = "multi_thread")]
 async fn three_phase_commit_is_created_in_quorum_mode_and_an_older_file_warns() {
     let directory = TestDir::new("options-mode");
-    let mut cluster = Cluster::found(&directory, "threephase");
+    let mut cluster = Cluster::bootstrap(&directory, "threephase");
     until_all(&cluster, "runs in quorum mode", |status| {
         status["settings"]["mode"] == "quorum"
     })
@@ -36,7 +36,7 @@ async fn three_phase_commit_is_created_in_quorum_mode_and_an_older_file_warns() 
 fn options_reach_a_new_member_and_mistakes_are_rejected() {
     let directory = TestDir::new("options-mistakes");
     let line = "options = { alpha = 16, parallel_write = false }";
-    let mut cluster = Cluster::found_with(&directory, "multipaxos", line);
+    let mut cluster = Cluster::bootstrap_with(&directory, "multipaxos", line);
     // A node with another `alpha` would never be promoted.
     cluster.add_node(&directory, 4);
     cluster.stop_node(4);
@@ -51,7 +51,7 @@ fn options_reach_a_new_member_and_mistakes_are_rejected() {
         fs::write(cluster.config(4), changed).unwrap();
         let command = ["node", "--config", "old/node-4.toml", "--check"];
         for arguments in [&command[..], &command[..3]] {
-            let output = directory.ended(2, arguments);
+            let output = directory.expect_exit(2, arguments);
             assert!(output.contains(expected), "{output}");
         }
     }

@@ -1,7 +1,7 @@
 //! The server and the commands of its store, on the cluster of a user's service.
 
 use super::{
-    cluster::{TestDir, listed, places},
+    cluster::{TestDir, free_addresses, join_addresses},
     service::Count,
 };
 use consensus_core::NodeId;
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
-    let (directory, addresses) = (TestDir::new("other-application"), places(3));
+    let (directory, addresses) = (TestDir::new("other-application"), free_addresses(3));
     let run = |status, line: &str| {
         let arguments: Vec<_> = line.split(' ').collect();
-        tokio::task::block_in_place(|| directory.ended(status, &arguments))
+        tokio::task::block_in_place(|| directory.expect_exit(status, &arguments))
     };
     let start_and_count = async |name, expected| {
         let cluster = ClusterDir::open(&directory.0.join(name), &addresses).unwrap();
@@ -36,7 +36,7 @@ async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
         let output = run(2, line);
         assert!(output.contains("the application \"custom\""), "{output}");
     };
-    run(0, &format!("init old --at {}", listed(&addresses)));
+    run(0, &format!("init old --at {}", join_addresses(&addresses)));
     let nodes = start_and_count("old", "1").await;
     assert_rejected("node --config old/node-3.toml --rejoin old");
     assert_rejected("kv key value --config old/node-1.toml");
@@ -48,7 +48,7 @@ async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
 
     let output = run(
         0,
-        &format!("restore backup new --at {}", listed(&addresses)),
+        &format!("restore backup new --at {}", join_addresses(&addresses)),
     );
     assert!(
         output.contains("ClusterDir::open") && !output.contains("--config"),
@@ -63,15 +63,15 @@ async fn the_server_stays_out_of_a_service_and_of_its_restored_backup() {
 fn a_node_that_joins_elsewhere_is_issued_a_certificate_once() {
     let directory = TestDir::new("add-node");
     let add_node = ["certs", "cluster", "--add-node", "4"];
-    directory.ended(2, &add_node);
-    directory.ended(0, &["certs", "cluster"]);
-    directory.ended(0, &add_node);
+    directory.expect_exit(2, &add_node);
+    directory.expect_exit(0, &["certs", "cluster"]);
+    directory.expect_exit(0, &add_node);
     let cluster = ClusterDir::open(&directory.0.join("cluster"), &[]).unwrap();
     let name = |node| cluster.identity(Role::Node(NodeId(node))).unwrap().name();
     assert_eq!(
         (name(4).cluster, name(4).role),
         (name(1).cluster, Role::Node(NodeId(4)))
     );
-    let output = directory.ended(2, &add_node);
+    let output = directory.expect_exit(2, &add_node);
     assert!(output.contains("node-4.pem already exists"), "{output}");
 }

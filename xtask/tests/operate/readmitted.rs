@@ -1,28 +1,32 @@
 //! Nodes that join or rejoin with a log whose memberships are long outdated.
 
-use super::cluster::{Cluster, PATIENCE, TestDir, listed, places};
+use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses};
 use rustix::process::Signal;
 use std::{fs, path::Path, thread, time::Instant};
 
 /// Runs a command with the file of node `via` until the command succeeds. Returns its output.
-fn run(directory: &TestDir, via: u16, words: &[&str]) -> String {
-    let (file, until) = (format!("old/node-{via}.toml"), Instant::now() + PATIENCE);
+fn run(directory: &TestDir, via: u16, args: &[&str]) -> String {
+    let (file, until) = (format!("old/node-{via}.toml"), Instant::now() + TIMEOUT);
     loop {
-        let output = directory.run(&[words, &["--config", &file]].concat());
+        let output = directory.run(&[args, &["--config", &file]].concat());
         if output.status.success() {
             return String::from_utf8(output.stdout).unwrap();
         }
-        assert!(Instant::now() < until, "{words:?}: {output:?}");
+        assert!(Instant::now() < until, "{args:?}: {output:?}");
     }
 }
 
-fn found(directory: &TestDir, nodes: usize, flags: &[&str]) -> Cluster {
-    let places = places(nodes);
-    directory.ended(
+fn bootstrap(directory: &TestDir, nodes: usize, flags: &[&str]) -> Cluster {
+    let addresses = free_addresses(nodes);
+    directory.expect_exit(
         0,
-        &[&["found", "old", "--at", &listed(&places)], flags].concat(),
+        &[
+            &["found", "old", "--at", &join_addresses(&addresses)],
+            flags,
+        ]
+        .concat(),
     );
-    Cluster::start(directory.0.join("old"), places)
+    Cluster::start(directory.0.join("old"), addresses)
 }
 
 /// Kills a node, and starts it again on a blank disk.
@@ -40,7 +44,7 @@ fn rejoin_from_a_snapshot_with_one_voter(
     algorithm: &str,
     padding: u32,
 ) -> Cluster {
-    let mut cluster = found(directory, 1, &["--algorithm", algorithm]);
+    let mut cluster = bootstrap(directory, 1, &["--algorithm", algorithm]);
     run(directory, 1, &["kv", "key", "old"]);
     run(directory, 1, &["backup", "backup"]);
     let value = "x".repeat(120_000);
@@ -58,7 +62,7 @@ fn rejoin_from_a_snapshot_with_one_voter(
 fn a_rejoined_multipaxos_node_does_not_lead_alone() {
     let directory = TestDir::new("leads-alone-multipaxos");
     let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "multipaxos", 0);
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !fs::read_to_string(cluster.log(1))
         .unwrap()
         .contains("votes again")
@@ -76,9 +80,13 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
     let has_snapshot = || {
         let files = fs::read_dir(cluster.dir.join("data-1/snapshots"));
         let mut files = files.into_iter().flatten().flatten();
-        files.any(|file| file.path().extension().is_some_and(|it| it == "snapshot"))
+        files.any(|file| {
+            file.path()
+                .extension()
+                .is_some_and(|extension| extension == "snapshot")
+        })
     };
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !has_snapshot() {
         assert!(Instant::now() < until, "node 1 has received no snapshot");
         thread::yield_now();
@@ -99,7 +107,7 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
 fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
     for algorithm in ["multipaxos", "raft"] {
         let directory = TestDir::new(&format!("all-replaced-{algorithm}"));
-        let mut cluster = Cluster::found(&directory, algorithm);
+        let mut cluster = Cluster::bootstrap(&directory, algorithm);
         run(&directory, 1, &["kv", "key", "old"]);
         for node in 4..=6 {
             cluster.add_node(&directory, node);
@@ -108,7 +116,11 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
             run(&directory, 4, &["members", "--remove", &node.to_string()]);
             cluster.kill_node(node);
         }
-        run(&directory, 4, &["members", "--add", &listed(&places(1))]);
+        run(
+            &directory,
+            4,
+            &["members", "--add", &join_addresses(&free_addresses(1))],
+        );
         cluster.start_node(7, Path::new(crate::program()));
         run(&directory, 4, &["kv", "key", "new"]);
         run(&directory, 4, &["members", "--promote", "7"]);
@@ -119,7 +131,7 @@ fn a_new_node_catches_up_after_all_initial_members_were_replaced() {
 #[test]
 fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
     let directory = TestDir::new("missed-readmission");
-    let mut cluster = found(&directory, 5, &["--shards", "2"]);
+    let mut cluster = bootstrap(&directory, 5, &["--shards", "2"]);
     let write = |value| {
         for key in ["a", "b", "c", "d"] {
             run(&directory, 1, &["kv", key, value]);

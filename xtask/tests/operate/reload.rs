@@ -1,6 +1,6 @@
 //! Certificates of running nodes are renewed: real processes, real files, SIGHUP.
 
-use crate::cluster::{Cluster, Load, PATIENCE, TestDir, node_config};
+use crate::cluster::{Cluster, Load, TIMEOUT, TestDir, node_config};
 use consensus_core::{ClientId, ClusterId, NodeId, Sequence, kv};
 use net_quic::{
     CallError, Client, ClusterCa, Identity, Limits, Role, processes::free_addresses, testing::retry,
@@ -30,7 +30,7 @@ fn trust(certs: &Path, authorities: &[&ClusterCa]) {
 }
 
 fn client(cluster: &Cluster, identity: &Identity) -> Client {
-    let addresses = (1..).map(NodeId).zip(cluster.places.iter().copied());
+    let addresses = (1..).map(NodeId).zip(cluster.addresses.iter().copied());
     Client::connect(addresses.collect(), identity, Limits::default(), None).unwrap()
 }
 
@@ -52,7 +52,7 @@ async fn until_all(cluster: &Cluster, accept: bool, identity: &Identity) {
                 other => Err((node, other)),
             }
         };
-        retry(PATIENCE, connect).await;
+        retry(TIMEOUT, connect).await;
     }
 }
 
@@ -70,14 +70,14 @@ async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
     for node in 1..=3 {
         let file = format!("node-{node}.toml");
         fs::write(directory.0.join(&file), node_config(node, &addresses)).unwrap();
-        directory.ended(0, &["node", "--format", "--config", &file]);
+        directory.expect_exit(0, &["node", "--format", "--config", &file]);
     }
     let mut cluster = Cluster::start(directory.0.clone(), addresses);
     let both = vec![old.certificate().clone(), new.certificate().clone()];
     let old_identity = old.issue(Role::Client).unwrap().trusting(both);
     let old_load = Load::start(client(&cluster, &old_identity));
     until_all(&cluster, true, &old_identity).await;
-    old_load.more(20).await;
+    old_load.wait_for_writes(20).await;
 
     certify(&certs, &new);
     cluster.hang_up();
@@ -92,7 +92,7 @@ async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
     cluster.hang_up();
     until_all(&cluster, false, &old_identity).await;
     until_all(&cluster, true, &new_identity).await;
-    new_load.more(100).await;
+    new_load.wait_for_writes(100).await;
     new_load.end().await;
     for node in 1..=3 {
         assert!(cluster.is_running(node), "node {node} has exited");

@@ -40,35 +40,35 @@ async fn nodes_of_a_service_are_reached_by_its_directory() {
     let mut session = client.session(Duration::from_secs(60)).await.unwrap();
     assert_eq!(session.call("one").await.unwrap(), "1");
 
-    let at = [1, 2, 3].map(|node| cluster.node(NodeId(node)).address().to_string());
-    let at = at.join(",");
+    let address_list = [1, 2, 3].map(|node| cluster.node(NodeId(node)).address().to_string());
+    let address_list = address_list.join(",");
     let data = cluster.dir().data(NodeId(1));
     let dir = data.parent().unwrap().to_str().unwrap();
-    let run = |status, words: &[&str]| {
-        let words = [words, &["--cluster", dir, "--at", &at[..]]].concat();
-        tokio::task::block_in_place(|| directory.ended(status, &words))
+    let run = |status, args: &[&str]| {
+        let args = [args, &["--cluster", dir, "--at", &address_list[..]]].concat();
+        tokio::task::block_in_place(|| directory.expect_exit(status, &args))
     };
     let table = run(0, &["inspect"]);
     assert!(table.contains("leader"), "{table}");
-    let said = run(0, &["backup", "state.backup"]);
-    assert!(said.contains("is whole"), "{said}");
+    let output = run(0, &["backup", "state.backup"]);
+    assert!(output.contains("is whole"), "{output}");
 
     let leader = cluster.leader().await;
     let follower = [1, 2, 3].map(NodeId).into_iter().find(|id| *id != leader);
     let follower = follower.unwrap();
     let number = follower.to_string();
-    let said = run(0, &["members", "--lead", &number]);
-    assert_eq!(said, format!("node {number} leads\n"));
-    let said = run(0, &["members", "--remove", &leader.to_string()]);
-    assert!(said.ends_with("stop it\n"), "{said}");
+    let output = run(0, &["members", "--lead", &number]);
+    assert_eq!(output, format!("node {number} leads\n"));
+    let output = run(0, &["members", "--remove", &leader.to_string()]);
+    assert!(output.ends_with("stop it\n"), "{output}");
     cluster.stop(leader).await;
     assert_eq!(session.call("two").await.unwrap(), "2");
 
     // Only the program has the state machine.
-    let said = run(2, &["members", "--add", "127.0.0.1:4704"]);
-    assert!(said.contains("ClusterDir::join"), "{said}");
-    let said = run(2, &["members", "--move", "1=127.0.0.1:4704"]);
-    assert!(said.contains("ClusterDir::join"), "{said}");
+    let output = run(2, &["members", "--add", "127.0.0.1:4704"]);
+    assert!(output.contains("ClusterDir::join"), "{output}");
+    let output = run(2, &["members", "--move", "1=127.0.0.1:4704"]);
+    assert!(output.contains("ClusterDir::join"), "{output}");
 }
 
 /// `ClusterDir` creates a missing directory, so a mistyped name would give the operator a second
@@ -76,13 +76,13 @@ async fn nodes_of_a_service_are_reached_by_its_directory() {
 #[test]
 fn an_operator_makes_no_cluster_by_a_mistyped_directory() {
     let directory = TestDir::new("mistyped");
-    let words = ["inspect", "--cluster", "clutser", "--at", "127.0.0.1:4701"];
-    let said = directory.ended(2, &words);
-    assert!(said.contains("clutser holds no cluster"), "{said}");
-    assert_eq!(directory.named(""), 0);
+    let args = ["inspect", "--cluster", "clutser", "--at", "127.0.0.1:4701"];
+    let output = directory.expect_exit(2, &args);
+    assert!(output.contains("clutser holds no cluster"), "{output}");
+    assert_eq!(directory.count_with_prefix(""), 0);
 
-    // As with a directory of another user.
+    // Make the path unreadable, like another user's directory.
     std::fs::write(directory.0.join("clutser"), "").unwrap();
-    let said = directory.ended(2, &words);
-    assert!(said.contains("cannot read clutser/ca.pem"), "{said}");
+    let output = directory.expect_exit(2, &args);
+    assert!(output.contains("cannot read clutser/ca.pem"), "{output}");
 }

@@ -1,17 +1,18 @@
 //! Settings of running nodes are changed under load: files and SIGHUP.
 
-use super::cluster::{Cluster, Load, TestDir, listed, places, until_all};
+use super::cluster::{Cluster, Load, TestDir, free_addresses, join_addresses, until_all};
 use std::{fs, path::Path, time::Instant};
 
-/// `option` is the one that decides in the protocol, as `inspect` shows it; it is a `share` of the timeout.
+/// `option` is the protocol's effective setting as `inspect` shows it. Its value is the timeout
+/// divided by `share`.
 async fn changed_under_load(algorithm: &str, option: &str, share: u64) {
     let directory = TestDir::new(&format!("settings-{algorithm}"));
-    let mut cluster = Cluster::found(&directory, algorithm);
+    let mut cluster = Cluster::bootstrap(&directory, algorithm);
     let load = Load::start(cluster.client("client"));
-    load.more(100).await;
+    load.wait_for_writes(100).await;
     let is_set = |ms: u64| {
-        let wanted = ms * 1_000 / share;
-        move |seen: &serde_json::Value| seen["timeouts_us"][option] == wanted
+        let expected = ms * 1_000 / share;
+        move |status: &serde_json::Value| status["timeouts_us"][option] == expected
     };
     until_all(&cluster, "has the default", is_set(150)).await;
 
@@ -25,9 +26,9 @@ async fn changed_under_load(algorithm: &str, option: &str, share: u64) {
     cluster.hang_up();
     until_all(&cluster, "waits for longer", is_set(1_500)).await;
     // The default is 64 MiB, which this load never reaches.
-    load.more(300).await;
-    let keeps = |seen: &serde_json::Value| seen["snapshots"]["kept"].as_u64() > Some(1);
-    until_all(&cluster, "keeps snapshots", keeps).await;
+    load.wait_for_writes(300).await;
+    let has_snapshots = |status: &serde_json::Value| status["snapshots"]["kept"].as_u64() > Some(1);
+    until_all(&cluster, "keeps snapshots", has_snapshots).await;
     for node in 1..=3 {
         let log = fs::read_to_string(cluster.log(node)).unwrap();
         let rejected: Vec<_> = log
@@ -38,19 +39,19 @@ async fn changed_under_load(algorithm: &str, option: &str, share: u64) {
         assert!(rejected[0].contains("`workers`"), "{log}");
     }
 
-    // It has taken effect: a dead leader goes unnoticed for that long.
+    // The new timeout is in effect: a dead leader goes undetected for that long.
     let operator = cluster.client("operator");
-    let seen = super::cluster::inspect(&operator, 1).await.unwrap();
-    let leader = seen["leader"].as_u64().unwrap();
+    let status = super::cluster::inspect(&operator, 1).await.unwrap();
+    let leader = status["leader"].as_u64().unwrap();
     cluster.kill_node(u16::try_from(leader).unwrap());
     let since = Instant::now();
-    load.more(1).await;
+    load.wait_for_writes(1).await;
     println!("{algorithm}: {:?} without a leader", since.elapsed());
 
     cluster.configure(&[("election_timeout", "")]);
     cluster.hang_up();
     until_all(&cluster, "has the default again", is_set(150)).await;
-    load.more(100).await;
+    load.wait_for_writes(100).await;
     let written = load.end().await;
     println!("{algorithm}: {written} writes, none failed");
 }
@@ -65,17 +66,17 @@ async fn timeouts_and_limits_of_multipaxos_change_without_a_restart() {
     changed_under_load("multipaxos", "heartbeat", 3).await;
 }
 
-/// Its terminal was closed, or the program that read its log has exited.
+/// The node's terminal was closed, or the program that read its log has exited.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_not_read_follows_sighup() {
     let directory = TestDir::new("unread");
-    let places = places(1);
-    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
+    let addresses = free_addresses(1);
+    directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
     let mut cluster = Cluster::start(directory.0.join("old"), Vec::new());
-    cluster.places = places;
+    cluster.addresses = addresses;
     cluster.start_unread(1);
     let is_set = |ms: u64| {
-        move |seen: &serde_json::Value| seen["timeouts_us"]["election_timeout"] == ms * 1_000
+        move |status: &serde_json::Value| status["timeouts_us"]["election_timeout"] == ms * 1_000
     };
     until_all(&cluster, "has the default", is_set(150)).await;
     cluster.configure(&[("election_timeout", "\"1500ms\"")]);
@@ -88,11 +89,11 @@ async fn a_node_whose_log_is_not_read_follows_sighup() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn immutable_settings_are_named_at_sighup() {
     let directory = TestDir::new("for-ever");
-    let mut places = places(2);
-    let added = places.pop().unwrap();
-    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let cluster = Cluster::start(directory.0.join("old"), places);
-    let is_up = |seen: &serde_json::Value| seen["node"] == 1;
+    let mut addresses = free_addresses(2);
+    let added = addresses.pop().unwrap();
+    directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
+    let cluster = Cluster::start(directory.0.join("old"), addresses);
+    let is_up = |status: &serde_json::Value| status["node"] == 1;
     until_all(&cluster, "is up", is_up).await;
     cluster.configure(&[("groups", "2"), ("disk", "\"07\""), ("calls_open", "100")]);
     let file = cluster.config(1);
@@ -100,7 +101,7 @@ async fn immutable_settings_are_named_at_sighup() {
     let peer = format!("\n[[peer]]\nnode = 2\naddress = \"{added}\"\n");
     fs::write(&file, text + &peer).unwrap();
     cluster.hang_up();
-    // It comes last.
+    // This message is logged last.
     let log = cluster.until_logged(1, "calls_open = 100 is in force");
     assert!(log.contains("`groups` never changes"), "{log}");
     assert!(log.contains("`disk` never changes"), "{log}");
@@ -108,12 +109,13 @@ async fn immutable_settings_are_named_at_sighup() {
     assert!(!log.contains("restart it"), "{log}");
 }
 
-/// The operator's own copy of the file has a new setting, and takes the place of the one that `--rejoin` has changed.
+/// The operator's own copy of the file has a new setting, and overwrites the file that `--rejoin`
+/// has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
     for groups in [1, 2] {
         let directory = TestDir::new(&format!("older-file-{groups}"));
-        let mut cluster = Cluster::found_groups(&directory, groups);
+        let mut cluster = Cluster::bootstrap_groups(&directory, groups);
         let file = cluster.config(3);
         let older = fs::read_to_string(&file).unwrap();
         cluster.kill_node(3);
@@ -127,7 +129,7 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
         // The data directory knows how the node has joined.
         cluster.stop_node(3);
         fs::write(&file, &older).unwrap();
-        directory.ended(0, &["node", "--check", "--config", "old/node-3.toml"]);
+        directory.expect_exit(0, &["node", "--check", "--config", "old/node-3.toml"]);
         cluster.start_node(3, Path::new(crate::program()));
         let has_leader = |status: &serde_json::Value| {
             status["leader"].is_u64()
@@ -156,10 +158,13 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
         for text in [&without_joins, &older] {
             fs::write(&file, text).unwrap();
             for command in [&node[..], &check] {
-                let said = directory.ended(2, command);
-                assert_eq!(said.lines().count(), 1, "{said}");
-                assert!(said.contains("older than its last `--rejoin`"), "{said}");
-                let lines = said.split('`').filter(is_written);
+                let output = directory.expect_exit(2, command);
+                assert_eq!(output.lines().count(), 1, "{output}");
+                assert!(
+                    output.contains("older than its last `--rejoin`"),
+                    "{output}"
+                );
+                let lines = output.split('`').filter(is_written);
                 named = lines.map(str::to_owned).collect();
             }
         }
@@ -171,8 +176,11 @@ async fn a_file_from_before_a_rejoin_is_named_with_the_lines_that_it_lacks() {
                 .map(str::to_owned),
         );
         fs::write(&file, named.join("\n")).unwrap();
-        directory.ended(0, &check);
+        directory.expect_exit(0, &check);
         cluster.start_node(3, Path::new(crate::program()));
-        until_all(&cluster, "is up", |seen| seen["node"].is_u64()).await;
+        until_all(&cluster, "is up", |node_status| {
+            node_status["node"].is_u64()
+        })
+        .await;
     }
 }

@@ -1,7 +1,7 @@
 //! Nodes with replicated shards: any one may lose its disk, and a backup restores the data if all
 //! do.
 
-use super::cluster::{Cluster, PATIENCE, TestDir, listed, places, until_all};
+use super::cluster::{Cluster, TIMEOUT, TestDir, free_addresses, join_addresses, until_all};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence, Wire as _, kv,
@@ -18,8 +18,8 @@ pub(crate) const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 async fn call(client: &Client, node: u16, operation: &Operation) -> Outcome {
     let (node, body) = (NodeId(node), kv::encode(operation));
     loop {
-        let called = client.call_at(node, ClientId(0), Sequence(1), body.clone(), PATIENCE);
-        match called.await.unwrap() {
+        let call = client.call_at(node, ClientId(0), Sequence(1), body.clone(), TIMEOUT);
+        match call.await.unwrap() {
             Answer::Done(outcome) => return Outcome::decode(outcome).unwrap(),
             Answer::Refused(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             Answer::Unknown => panic!("no outcome at node {node}"),
@@ -44,7 +44,7 @@ async fn pay(client: &Client, node: u16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_outlives_all_disks_that_it_was_written_to() {
     let directory = TestDir::new("shards-rejoin");
-    let mut cluster = Cluster::found_with(&directory, "twophase", "shards = 4");
+    let mut cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
     until_all(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
@@ -55,7 +55,7 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
         fs::remove_dir_all(cluster.dir.join(format!("data-{node}"))).unwrap();
         cluster.rejoin_node(node);
         cluster.until_logged(node, "this node votes again");
-        // Its boot number is the same as at the previous payment.
+        // The node's boot number is the same as at the previous payment.
         pay(&cluster.client("client"), node).await;
     }
     let three_vote = |status: &serde_json::Value| {
@@ -63,11 +63,11 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
         voters.is_some_and(|voters| voters.len() == 3)
     };
     until_all(&cluster, "knows three voters", three_vote).await;
-    let said = directory.ended(
+    let output = directory.expect_exit(
         2,
         &["members", "--config", "old/node-1.toml", "--remove", "4"],
     );
-    assert!(said.contains("node 4 is not a member"), "{said}");
+    assert!(output.contains("node 4 is not a member"), "{output}");
 
     cluster.kill();
     for node in [2, 3] {
@@ -85,15 +85,15 @@ async fn the_data_outlives_all_disks_that_it_was_written_to() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_writes_and_reads_a_key() {
     let directory = TestDir::new("shards-kv");
-    let cluster = Cluster::found_with(&directory, "twophase", "shards = 4");
+    let cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
     until_all(&cluster, "knows leaders", |status| {
         !status["leader"].is_null()
     })
     .await;
-    let kv = |status, words: &[&str]| {
-        directory.ended(
+    let kv = |status, args: &[&str]| {
+        directory.expect_exit(
             status,
-            &[&["kv", "--config", "old/node-1.toml"], words].concat(),
+            &[&["kv", "--config", "old/node-1.toml"], args].concat(),
         )
     };
     assert!(kv(1, &["colour"]).contains("`colour` has no value"));
@@ -112,9 +112,9 @@ pub(crate) async fn read(client: &Client, keys: Vec<Bytes>) -> Vec<Item> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards() {
     let directory = TestDir::new("shards-backup");
-    let run = |status, words: &[&str]| block_in_place(|| directory.ended(status, words));
-    let mut old = Cluster::found_with(&directory, "twophase", "shards = 4");
-    let mut session = old.client("client").session(PATIENCE).await.unwrap();
+    let run = |status, args: &[&str]| block_in_place(|| directory.expect_exit(status, args));
+    let mut old = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
+    let mut session = old.client("client").session(TIMEOUT).await.unwrap();
     let filler: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
     let value = |key: &Bytes| Bytes::from(key.repeat(200));
     let puts = filler.iter().map(|key| Step::Put {
@@ -125,14 +125,14 @@ async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards(
     for operation in [Operation::Transact { steps }, payment()] {
         session.call(kv::encode(&operation)).await.unwrap();
     }
-    let paying = tokio::spawn(async move {
+    let payments = tokio::spawn(async move {
         loop {
             session.call(kv::encode(&payment())).await.unwrap();
         }
     });
-    // Slowly, so that payments come between its pages.
+    // Limit the backup's rate, so that payments commit between its pages.
     let config = ["--config", "old/node-1.toml"];
-    let said = run(
+    let output = run(
         0,
         &[
             &["backup", "shards.backup", "--per-second", "400KiB"],
@@ -140,22 +140,28 @@ async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards(
         ]
         .concat(),
     );
-    assert!(said.contains("206 keys of the 4 shards"), "{said}");
-    assert!(!paying.is_finished(), "a payment has failed");
-    paying.abort();
-    let said = run(2, &[&["restore", "shards.backup"], &config[..]].concat());
-    assert!(said.contains("has keys already"), "{said}");
+    assert!(output.contains("206 keys of the 4 shards"), "{output}");
+    assert!(!payments.is_finished(), "a payment has failed");
+    payments.abort();
+    let output = run(2, &[&["restore", "shards.backup"], &config[..]].concat());
+    assert!(output.contains("has keys already"), "{output}");
     old.kill();
 
     assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is whole"));
-    let whole = fs::read(directory.0.join("shards.backup")).unwrap();
-    fs::write(directory.0.join("cut.backup"), &whole[..whole.len() / 2]).unwrap();
+    let intact = fs::read(directory.0.join("shards.backup")).unwrap();
+    fs::write(directory.0.join("cut.backup"), &intact[..intact.len() / 2]).unwrap();
     assert!(run(1, &["backup", "--verify", "cut.backup"]).contains("ends early"));
-    let places = places(3);
-    let at = listed(&places);
-    assert!(run(2, &["restore", "shards.backup", "new", "--at", &at]).contains("--shards 4"));
-    run(0, &["found", "new", "--shards", "3", "--at", &at]);
-    let new = Cluster::start(directory.0.join("new"), places);
+    let addresses = free_addresses(3);
+    let address_list = join_addresses(&addresses);
+    assert!(
+        run(
+            2,
+            &["restore", "shards.backup", "new", "--at", &address_list]
+        )
+        .contains("--shards 4")
+    );
+    run(0, &["found", "new", "--shards", "3", "--at", &address_list]);
+    let new = Cluster::start(directory.0.join("new"), addresses);
     until_all(&new, "knows leaders", |status| !status["leader"].is_null()).await;
     run(2, &["restore", "cut.backup", "--config", "new/node-2.toml"]);
     run(
@@ -166,12 +172,15 @@ async fn a_backup_under_load_is_of_one_moment_and_is_restored_into_other_shards(
     let accounts = read(&client, ACCOUNTS.map(Bytes::from).into()).await;
     let is_equal = |item: &Item| item.value.is_some() && item.value == accounts[0].value;
     assert!(accounts.iter().all(is_equal), "{accounts:?}");
-    let found = read(&client, filler.clone()).await.into_iter();
+    let values = read(&client, filler.clone()).await.into_iter();
     assert!(
-        found
+        values
             .map(|item| item.value)
             .eq(filler.iter().map(|key| Some(value(key))))
     );
-    let gone = &read(&client, vec!["gone".into()]).await[0];
-    assert!(gone.version.is_some() && gone.value.is_none(), "{gone:?}");
+    let deleted = &read(&client, vec!["gone".into()]).await[0];
+    assert!(
+        deleted.version.is_some() && deleted.value.is_none(),
+        "{deleted:?}"
+    );
 }

@@ -1,6 +1,6 @@
 //! Signals that arrive while a command is still starting.
 
-use super::cluster::{Cluster, TestDir, listed, places};
+use super::cluster::{Cluster, TestDir, free_addresses, join_addresses};
 use rustix::process::Signal;
 use std::{
     fs::{self, File},
@@ -18,9 +18,9 @@ fn make_pipe(file: &Path) {
 /// Reading the node file is the first step of every start, also with `--rejoin`.
 #[test]
 fn a_hangup_during_the_start_reloads_the_node_afterwards() {
-    let (directory, places) = (TestDir::new("early-hangup"), places(1));
-    directory.ended(0, &["found", "old", "--at", &listed(&places)]);
-    let mut cluster = Cluster::stopped(directory.0.join("old"), places);
+    let (directory, addresses) = (TestDir::new("early-hangup"), free_addresses(1));
+    directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);
+    let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
     let (file, saved) = (cluster.config(1), directory.0.join("saved.toml"));
     let text = fs::read(&file).unwrap();
     fs::rename(&file, &saved).unwrap();
@@ -76,7 +76,7 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
             .parse()
             .unwrap();
         kill_process(Pid::from_raw(child).unwrap(), Signal::TERM).unwrap();
-        let until = std::time::Instant::now() + super::cluster::PATIENCE;
+        let until = std::time::Instant::now() + super::cluster::TIMEOUT;
         while unshare.try_wait().unwrap().is_none() && std::time::Instant::now() < until {
             std::thread::sleep(std::time::Duration::from_millis(10));
         }

@@ -1,10 +1,10 @@
 //! The commands of the manual for nodes under systemd, without systemd.
 
-use super::cluster::{TestDir, listed, places};
+use super::cluster::{TestDir, free_addresses, join_addresses};
 use std::{fs, path::Path, process::Command};
 
-/// As after a restore on the machines of the old cluster: two logs in one directory are of no use
-/// to either.
+/// After a restore on the machines of the old cluster, copying must not mix two logs in one
+/// directory.
 #[test]
 fn the_manual_copies_all_nodes_and_overwrites_no_data() {
     let directory = TestDir::plain("systemd");
@@ -16,11 +16,11 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
     let lines: Vec<_> = lines.take_while(|line| !line.starts_with("```")).collect();
     let script = lines.join("\n");
     let script = script.replace("/var/lib/consensus", &home.display().to_string());
-    // They change nothing outside the directory.
+    // Stub these commands, so that the script changes nothing outside the directory.
     let script = format!("chown() {{ :; }}\nsystemctl() {{ echo \"$@\"; }}\n{script}");
-    let found_and_copy = || {
-        let at = listed(&places(3));
-        directory.ended(0, &["found", "cluster", "--at", &at]);
+    let bootstrap_and_copy = || {
+        let address_list = join_addresses(&free_addresses(3));
+        directory.expect_exit(0, &["found", "cluster", "--at", &address_list]);
         let mut shell = Command::new("/bin/sh");
         let copied = shell
             .args(["-c", &script])
@@ -28,19 +28,19 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
             .output();
         String::from_utf8(copied.unwrap().stdout).unwrap()
     };
-    let started = found_and_copy();
+    let started = bootstrap_and_copy();
     let units = started.split("consensus-node@").skip(1);
     let nodes: Vec<_> = units.map(str::trim).collect();
     assert_eq!(nodes, ["1", "2", "3"], "one of three elects no leader");
     for node in nodes {
         let file = format!("home/node-{node}.toml");
-        directory.ended(0, &["node", "--check", "--config", &file]);
+        directory.expect_exit(0, &["node", "--check", "--config", &file]);
     }
 
     let identity = || fs::read(home.join("data-1/identity")).unwrap();
     let before = identity();
     fs::remove_dir_all(directory.0.join("cluster")).unwrap();
-    assert_eq!(found_and_copy(), "", "the old nodes are started");
+    assert_eq!(bootstrap_and_copy(), "", "the old nodes are started");
     assert_eq!(identity(), before);
 }
 

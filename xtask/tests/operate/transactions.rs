@@ -1,6 +1,6 @@
 //! Transactions over resources of a service: an operator lists the in-doubt ones, and settles them.
 
-use super::cluster::{PATIENCE, TestDir, listed, places};
+use super::cluster::{TIMEOUT, TestDir, free_addresses, join_addresses};
 use consensus_core::{
     ClientId, NodeId, Sequence,
     bank::{Operation, Update},
@@ -30,27 +30,27 @@ const OTHER: NodeId = NodeId(3);
 
 /// Votes yes on all work. A test may delay its votes.
 #[derive(Clone, Default)]
-struct Willing(Arc<Mutex<State>>);
+struct YesVoter(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     is_held: bool,
-    held: Vec<Request>,
+    delayed_votes: Vec<Request>,
     unsettled: Vec<Transaction>,
-    says: Vec<Request>,
+    outbox: Vec<Request>,
     waker: Option<Waker>,
 }
 
 impl State {
-    fn say(&mut self, requests: Vec<Request>) {
-        self.says.extend(requests);
+    fn send(&mut self, requests: Vec<Request>) {
+        self.outbox.extend(requests);
         if let Some(waker) = &self.waker {
             waker.wake_by_ref();
         }
     }
 }
 
-impl Willing {
+impl YesVoter {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap()
     }
@@ -58,12 +58,12 @@ impl Willing {
     fn release(&self) {
         let mut state = self.state();
         state.is_held = false;
-        let held = mem::take(&mut state.held);
-        state.say(held);
+        let held = mem::take(&mut state.delayed_votes);
+        state.send(held);
     }
 }
 
-impl Resource for Willing {
+impl Resource for YesVoter {
     fn woken_by(&mut self, waker: Waker) {
         self.state().waker = Some(waker);
     }
@@ -75,24 +75,27 @@ impl Resource for Willing {
                 let vote = Vote::Yes { redo: work };
                 let vote = Request::Vote { transaction, vote };
                 match state.is_held {
-                    true => state.held.push(vote),
-                    false => state.say(vec![vote]),
+                    true => state.delayed_votes.push(vote),
+                    false => state.send(vec![vote]),
                 }
             }
             Event::Commit { transaction, .. } | Event::Abort { transaction } => {
-                let kept = Kept::Resource;
-                state.say(vec![Request::Done { transaction, kept }]);
+                let prepared_storage = Kept::Resource;
+                state.send(vec![Request::Done {
+                    transaction,
+                    kept: prepared_storage,
+                }]);
             }
             _ => {}
         }
     }
 
     fn is_waiting(&self) -> bool {
-        !self.state().says.is_empty()
+        !self.state().outbox.is_empty()
     }
 
     fn take(&mut self, requests: &mut Vec<Request>) {
-        requests.append(&mut self.state().says);
+        requests.append(&mut self.state().outbox);
     }
 
     fn unsettled(&self) -> Vec<Transaction> {
@@ -102,7 +105,7 @@ impl Resource for Willing {
     fn settle(&mut self, transaction: Transaction, _: Outcome) -> bool {
         let unsettled = &mut self.state().unsettled;
         let before = unsettled.len();
-        unsettled.retain(|listed| *listed != transaction);
+        unsettled.retain(|entry| *entry != transaction);
         unsettled.len() < before
     }
 }
@@ -137,21 +140,27 @@ fn settings(dir: &ClusterDir, node: NodeId) -> node::Settings<TwoPhase> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_lists_and_settles_transactions_in_doubt() {
     let directory = TestDir::new("transactions");
-    let at = places(3);
-    let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &at).unwrap();
-    let (at, other) = (listed(&at), Willing::default());
+    let addresses = free_addresses(3);
+    let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &addresses).unwrap();
+    let (address_list, other) = (join_addresses(&addresses), YesVoter::default());
     other.state().is_held = true;
     let _nodes = [
         start(&dir, COORDINATOR, NoResource::default()).await,
-        start(&dir, ONE, Willing::default()).await,
+        start(&dir, ONE, YesVoter::default()).await,
         start(&dir, OTHER, other.clone()).await,
     ];
-    let run = |words: &[&str]| {
-        let command = ["transactions", "--cluster", "bank", "--at", &at[..]];
-        block_in_place(|| directory.run(&[&command, words].concat()))
+    let run = |args: &[&str]| {
+        let command = [
+            "transactions",
+            "--cluster",
+            "bank",
+            "--at",
+            &address_list[..],
+        ];
+        block_in_place(|| directory.run(&[&command, args].concat()))
     };
     let until_listed = |text: &str| {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let output = run(&[]);
             let table = String::from_utf8(output.stdout.clone()).unwrap();
@@ -161,17 +170,17 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
             assert!(Instant::now() < until, "{text}: {output:?}");
         }
     };
-    let ended = |status, output: Output| {
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8(said).unwrap();
-        assert_eq!(output.status.code(), Some(status), "{said}");
-        said
+    let expect_exit = |status, output: Output| {
+        let message = [output.stdout, output.stderr].concat();
+        let message = String::from_utf8(message).unwrap();
+        assert_eq!(output.status.code(), Some(status), "{message}");
+        message
     };
 
     let transactions = dir.client().unwrap().transactions(COORDINATOR);
-    let transactions = transactions.with_timeout(PATIENCE);
+    let transactions = transactions.with_timeout(TIMEOUT);
     let work = [(ONE, "rent"), (OTHER, "rent")];
-    let committing = tokio::spawn(async move { transactions.commit(work).await });
+    let commit_task = tokio::spawn(async move { transactions.commit(work).await });
     let (row, status) = until_listed("node 1 or node 3");
     let mut row = row.split_whitespace();
     let (node, transaction) = (row.next().unwrap(), row.next().unwrap());
@@ -179,32 +188,35 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
 
     let json = run(&["--json"]).stdout;
     let json: Value = serde_json::from_slice(&json).unwrap();
-    let waits = json!([{ "transaction": transaction, "ended_by": [1, 3] }]);
-    assert_eq!(json, json!({ "1": [], "2": waits, "3": [] }));
+    let waiting = json!([{ "transaction": transaction, "ended_by": [1, 3] }]);
+    assert_eq!(json, json!({ "1": [], "2": waiting, "3": [] }));
 
     let [commit, abort] = ["commit", "abort"].map(|outcome| format!("{transaction}={outcome}"));
     let settle = |outcome: &str, node| run(&["--settle", outcome, "--node", node]);
-    let said = ended(2, settle(&commit, "3"));
-    assert!(said.contains("node 3 is not in doubt"), "{said}");
-    let said = ended(2, settle(&commit, "2"));
-    assert!(said.contains("node 1 has not decided it yet"), "{said}");
+    let message = expect_exit(2, settle(&commit, "3"));
+    assert!(message.contains("node 3 is not in doubt"), "{message}");
+    let message = expect_exit(2, settle(&commit, "2"));
+    assert!(
+        message.contains("node 1 has not decided it yet"),
+        "{message}"
+    );
     let lost = ["--settle", &commit, "--node", "2", "--coordinator-lost"];
-    let said = ended(0, run(&lost));
-    assert!(said.starts_with("node 2 commits "), "{said}");
+    let message = expect_exit(0, run(&lost));
+    assert!(message.starts_with("node 2 commits "), "{message}");
     until_listed("no transaction is in doubt");
     other.release();
-    let committed = committing.await.unwrap().unwrap();
+    let committed = commit_task.await.unwrap().unwrap();
     assert_eq!(committed.to_string(), transaction);
 
-    // As after a failover to a server that lacks the commit.
+    // Simulate a failover to a database server that lacks the commit.
     until_listed("no transaction is in doubt");
     other.state().unsettled.push(committed);
     let (row, status) = until_listed("an operator");
     assert!(row.trim_start().starts_with('3'), "{row}");
     assert_eq!(status, Some(1));
-    let said = ended(2, settle(&abort, "3"));
-    assert!(said.contains("node 1 has committed"), "{said}");
-    ended(0, settle(&commit, "3"));
+    let message = expect_exit(2, settle(&abort, "3"));
+    assert!(message.contains("node 1 has committed"), "{message}");
+    expect_exit(0, settle(&commit, "3"));
     let (_, status) = until_listed("no transaction is in doubt");
     assert_eq!(status, Some(0));
 }
@@ -212,23 +224,23 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
 /// `node::start` runs the same service as the server.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
-    let (directory, addresses) = (TestDir::new("transfers"), places(3));
+    let (directory, addresses) = (TestDir::new("transfers"), free_addresses(3));
     let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &addresses).unwrap();
     let server = async |node| node::start(settings(&dir, node)).await.unwrap();
-    let (running, other) = (listed(&addresses), Willing::default());
+    let (running, other) = (join_addresses(&addresses), YesVoter::default());
     other.state().is_held = true;
     let _nodes = [
         server(COORDINATOR).await,
         server(ONE).await,
         start(&dir, OTHER, other.clone()).await,
     ];
-    let run = |words: &[&str]| {
+    let run = |args: &[&str]| {
         let command = ["transactions", "--cluster", "bank", "--at", &running[..]];
-        let output = block_in_place(|| directory.run(&[&command, words].concat()));
+        let output = block_in_place(|| directory.run(&[&command, args].concat()));
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let until_listed = |text: &str| {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let table = run(&[]);
             if let Some(row) = table.lines().find(|row| row.contains(text)) {
@@ -249,9 +261,9 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
         note: Default::default(),
     });
     let client = dir.client().unwrap();
-    let committing = tokio::spawn(async move {
+    let commit_task = tokio::spawn(async move {
         client
-            .call_at(COORDINATOR, ClientId(1), Sequence(1), transfer, PATIENCE)
+            .call_at(COORDINATOR, ClientId(1), Sequence(1), transfer, TIMEOUT)
             .await
     });
     let row = until_listed("node 1 or node 3");
@@ -266,7 +278,7 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
 
     // The missing vote arrives, so the operator's decision was wrong.
     other.release();
-    committing.await.unwrap().unwrap();
+    commit_task.await.unwrap().unwrap();
     until_listed("an operator");
     settle("abort", "node 1 has committed");
     settle("commit", "node 2 commits");

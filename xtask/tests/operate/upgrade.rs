@@ -5,7 +5,7 @@
 //! Without the variable the tests print that and pass.
 
 use super::{
-    cluster::{Cluster, Load, PATIENCE, TestDir, keys, places, until_all},
+    cluster::{Cluster, Load, TIMEOUT, TestDir, free_addresses, keys, until_all},
     shards::{ACCOUNTS, payment, read},
 };
 use bytes::Bytes;
@@ -40,20 +40,20 @@ const RELEASE_0_1_2: &str = "dc93a47b";
 
 /// The release's binary, if there is one.
 fn released() -> Option<&'static Path> {
-    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let found = FOUND.get_or_init(|| {
-        let named = env::var_os("RELEASED_XTASK")?;
-        Some(match named.to_str() {
+    static RELEASED_PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let program = RELEASED_PROGRAM.get_or_init(|| {
+        let configured = env::var_os("RELEASED_XTASK")?;
+        Some(match configured.to_str() {
             Some("build" | "build-0.1.2") => build(RELEASE_0_1_2),
             Some("build-0.1.1") => build(RELEASE_0_1_1),
             Some("build-0.1.0") => build(RELEASE_0_1_0),
-            _ => named.into(),
+            _ => configured.into(),
         })
     });
-    if found.is_none() {
+    if program.is_none() {
         println!("skipped: RELEASED_XTASK names no binary of an earlier release");
     }
-    found.as_deref()
+    program.as_deref()
 }
 
 /// Whether the binary is of release 0.1.0, which has no command `found`, no groups and no shards.
@@ -95,7 +95,7 @@ fn build(commit: &str) -> PathBuf {
     directory.join("target/debug/xtask")
 }
 
-/// Has the old release bootstrap three nodes, and returns their directory and addresses. Each
+/// Bootstraps three nodes with the old release, and returns their directory and addresses. Each
 /// configuration begins with `line`.
 fn prepare(
     directory: &TestDir,
@@ -104,25 +104,25 @@ fn prepare(
     line: &str,
 ) -> (PathBuf, Vec<SocketAddr>) {
     let dir = directory.0.join("old");
-    let run = |words: &[&str]| {
+    let run = |args: &[&str]| {
         let mut command = Command::new(old);
-        let ran = command
-            .args(words)
+        let output = command
+            .args(args)
             .current_dir(&directory.0)
             .output()
             .unwrap();
-        assert!(ran.status.success(), "{words:?}: {ran:?}");
+        assert!(output.status.success(), "{args:?}: {output:?}");
     };
     run(&["certs", "old"]);
-    let places = places(3);
+    let addresses = free_addresses(3);
     let mut peers = String::new();
-    for (node, place) in (1..).zip(&places) {
-        let _ = write!(peers, "[[peer]]\nnode = {node}\naddress = \"{place}\"\n");
+    for (node, address) in (1..).zip(&addresses) {
+        let _ = write!(peers, "[[peer]]\nnode = {node}\naddress = \"{address}\"\n");
     }
-    for (node, place) in (1..).zip(&places) {
+    for (node, address) in (1..).zip(&addresses) {
         // Small snapshots, so that both releases take and send some.
         let text = format!(
-            "{line}\nalgorithm = \"{algorithm}\"\nnode = {node}\nlisten = \"{place}\"\ndata = \"data-{node}\"\n\
+            "{line}\nalgorithm = \"{algorithm}\"\nnode = {node}\nlisten = \"{address}\"\ndata = \"data-{node}\"\n\
              snapshot_bytes = 4000\n[identity]\ncertificate = \"node-{node}.pem\"\nkey = \"node-{node}.key\"\n\
              authority = \"ca.pem\"\n{peers}"
         );
@@ -134,17 +134,17 @@ fn prepare(
             &format!("old/node-{node}.toml"),
         ]);
     }
-    (dir, places)
+    (dir, addresses)
 }
 
 /// Starts such nodes with the release's program.
-fn found(directory: &TestDir, old: &Path, algorithm: &str) -> Cluster {
-    found_with(directory, old, algorithm, "")
+fn bootstrap(directory: &TestDir, old: &Path, algorithm: &str) -> Cluster {
+    bootstrap_with(directory, old, algorithm, "")
 }
 
-fn found_with(directory: &TestDir, old: &Path, algorithm: &str, line: &str) -> Cluster {
-    let (dir, places) = prepare(directory, old, algorithm, line);
-    let mut cluster = Cluster::stopped(dir, places);
+fn bootstrap_with(directory: &TestDir, old: &Path, algorithm: &str, line: &str) -> Cluster {
+    let (dir, addresses) = prepare(directory, old, algorithm, line);
+    let mut cluster = Cluster::stopped(dir, addresses);
     for node in 1..=3 {
         cluster.start_node(node, old);
     }
@@ -160,15 +160,15 @@ async fn caught_up_in(cluster: &Cluster, node: u16, group: GroupId) {
     let operator = cluster.client("operator").group(group);
     let applied = async |node: u16| {
         let text = operator.inspect(NodeId(node), Duration::from_secs(2)).await;
-        let seen: serde_json::Value = serde_json::from_str(&text.ok()?).unwrap();
-        seen["log"]["applied"].as_u64()
+        let status: serde_json::Value = serde_json::from_str(&text.ok()?).unwrap();
+        status["log"]["applied"].as_u64()
     };
-    let until = Instant::now() + PATIENCE;
-    let mut wanted = None;
+    let until = Instant::now() + TIMEOUT;
+    let mut target = None;
     loop {
         let other = applied(node % 3 + 1).await;
-        wanted = wanted.or(other);
-        if wanted.is_some() && applied(node).await >= wanted {
+        target = target.or(other);
+        if target.is_some() && applied(node).await >= target {
             return;
         }
         assert!(Instant::now() < until, "node {node} never catches up");
@@ -179,22 +179,22 @@ async fn caught_up_in(cluster: &Cluster, node: u16, group: GroupId) {
 /// Upgrades one node.
 async fn replace(cluster: &mut Cluster, node: u16, load: &Load) {
     cluster.stop_node(node);
-    load.more(50).await;
+    load.wait_for_writes(50).await;
     cluster.start_node(node, crate::program().as_ref());
     caught_up(cluster, node).await;
-    load.more(100).await;
+    load.wait_for_writes(100).await;
 }
 
 async fn replaced_under_load(algorithm: &str) {
     let Some(old) = released() else { return };
     let directory = TestDir::new(&format!("upgrade-{algorithm}"));
-    let mut cluster = found(&directory, old, algorithm);
+    let mut cluster = bootstrap(&directory, old, algorithm);
     let load = Load::start(cluster.client("client"));
-    load.more(200).await;
+    load.wait_for_writes(200).await;
     replace(&mut cluster, 1, &load).await;
-    // Only this node can take one, whichever leads.
+    // Only the upgraded node can take a backup, whichever node leads.
     let backup = ["backup", "first.backup", "--config", "old/node-1.toml"];
-    tokio::task::block_in_place(|| directory.ended(0, &backup));
+    tokio::task::block_in_place(|| directory.expect_exit(0, &backup));
     for node in 2..=3 {
         replace(&mut cluster, node, &load).await;
     }
@@ -213,24 +213,24 @@ async fn nodes_of_multipaxos_are_upgraded_one_at_a_time_and_no_request_fails() {
     replaced_under_load("multipaxos").await;
 }
 
-/// They have no log to catch up with.
+/// Paxos nodes have no log to catch up with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
     let Some(old) = released() else { return };
     let directory = TestDir::new("upgrade-paxos");
-    let mut cluster = found(&directory, old, "paxos");
+    let mut cluster = bootstrap(&directory, old, "paxos");
     let load = Load::start(cluster.client("client"));
-    load.more(200).await;
+    load.wait_for_writes(200).await;
     for node in 1..=3 {
         cluster.stop_node(node);
-        load.more(50).await;
+        load.wait_for_writes(50).await;
         cluster.start_node(node, crate::program().as_ref());
-        let is_connected = |seen: &serde_json::Value| {
-            let others = seen["connected"].as_array();
+        let is_connected = |status: &serde_json::Value| {
+            let others = status["connected"].as_array();
             others.is_some_and(|others| others.len() == 2)
         };
         until_all(&cluster, "connects to both others", is_connected).await;
-        load.more(100).await;
+        load.wait_for_writes(100).await;
     }
     let written = load.end().await;
     assert_eq!(keys(&cluster.client("client"), written).await, written);
@@ -265,7 +265,7 @@ impl Recording {
                 .unwrap()
                 .invoke(id.into(), now(), operation);
             match client
-                .call(ClientId(id.into()), Sequence(sequence), body, PATIENCE)
+                .call(ClientId(id.into()), Sequence(sequence), body, TIMEOUT)
                 .await
             {
                 Ok(Answer::Done(result)) => {
@@ -280,7 +280,7 @@ impl Recording {
     }
 
     async fn wait_for_progress(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         for completed in &self.completed {
             let target = completed.load(SeqCst) + 30;
             while completed.load(SeqCst) < target {
@@ -296,7 +296,7 @@ impl Recording {
 async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_linearizable() {
     let Some(old) = released() else { return };
     let directory = TestDir::new("upgrade-sticky");
-    let mut cluster = found(&directory, old, "paxos");
+    let mut cluster = bootstrap(&directory, old, "paxos");
     let (recording, start) = (Arc::new(Recording::default()), Instant::now());
     let clients = [1, 2, 3].map(|node| {
         let client = cluster.client("client").near(NodeId(node));
@@ -305,7 +305,7 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
     let has_round_0 = |node: u16| {
         let data = directory.0.join(format!("old/data-{node}"));
         let (identity, _) = wal::whose(&data).unwrap();
-        let opened = Wal::open(&data, identity, wal::Options::default(), Unheard).unwrap();
+        let opened = Wal::open(&data, identity, wal::Options::default(), NoopObserver).unwrap();
         opened.records.iter().any(|record| {
             let record = paxos::Record::decode(record.bytes.clone());
             matches!(record, Ok(paxos::Record::Accepted { ballot, .. }) if ballot.round == 0)
@@ -357,7 +357,7 @@ async fn groups_replaced_under_load(algorithm: &str) {
         return;
     };
     let directory = TestDir::new(&format!("upgrade-groups-{algorithm}"));
-    let mut cluster = found_with(&directory, old, algorithm, &format!("groups = {GROUPS}"));
+    let mut cluster = bootstrap_with(&directory, old, algorithm, &format!("groups = {GROUPS}"));
     let groups = || (1..=GROUPS).map(GroupId);
     // A node rejects requests for a group that it has not started yet.
     for (node, group) in (1..=3).flat_map(|node| groups().map(move |group| (node, group))) {
@@ -369,20 +369,20 @@ async fn groups_replaced_under_load(algorithm: &str) {
     let loads: Vec<_> = busy()
         .map(|group| Load::start(client.group(group)))
         .collect();
-    let more = async |writes| {
+    let await_writes = async |writes| {
         for load in &loads {
-            load.more(writes).await;
+            load.wait_for_writes(writes).await;
         }
     };
-    more(50).await;
+    await_writes(50).await;
     for node in UPGRADE_ORDER {
         cluster.stop_node(node);
-        more(10).await;
+        await_writes(10).await;
         cluster.start_node(node, crate::program().as_ref());
         for group in groups() {
             caught_up_in(&cluster, node, group).await;
         }
-        more(20).await;
+        await_writes(20).await;
     }
     // All loads end first: otherwise the later groups grow while the earlier ones are read.
     let mut counts = Vec::new();
@@ -394,8 +394,8 @@ async fn groups_replaced_under_load(algorithm: &str) {
         assert_eq!(keys(&client.group(group), written).await, written);
     }
     for group in groups() {
-        let load = Load::named(client.group(group), "after");
-        load.more(1).await;
+        let load = Load::with_key_prefix(client.group(group), "after");
+        load.wait_for_writes(1).await;
         load.end().await;
     }
     println!(
@@ -420,18 +420,18 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
         return;
     };
     let directory = TestDir::new("upgrade-shards");
-    let mut cluster = found_with(&directory, old, "twophase", "shards = 4");
+    let mut cluster = bootstrap_with(&directory, old, "twophase", "shards = 4");
     let load = Load::sending(cluster.client("client"), |_| kv::encode(&payment()));
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     for node in UPGRADE_ORDER {
         cluster.stop_node(node);
-        load.more(5).await;
+        load.wait_for_writes(5).await;
         cluster.start_node(node, crate::program().as_ref());
         until_all(&cluster, "knows all leaders", |status| {
             !status["leader"].is_null()
         })
         .await;
-        load.more(10).await;
+        load.wait_for_writes(10).await;
     }
     let written = load.end().await;
     let items = read(&cluster.client("client"), ACCOUNTS.map(Bytes::from).into()).await;
@@ -448,34 +448,35 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
 async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
     let Some(old) = released() else { return };
     let directory = TestDir::new("upgrade-bootstrap");
-    let (dir, places) = prepare(&directory, old, "raft", "");
-    let mut cluster = Cluster::stopped(dir, places);
+    let (dir, addresses) = prepare(&directory, old, "raft", "");
+    let mut cluster = Cluster::stopped(dir, addresses);
     for (node, program) in [(1, old), (2, crate::program().as_ref()), (3, old)] {
         cluster.start_node(node, program);
     }
     let load = Load::start(cluster.client("client"));
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     caught_up(&cluster, 2).await;
     // Every further write needs the new node.
     cluster.stop_node(3);
-    load.more(20).await;
+    load.wait_for_writes(20).await;
     load.end().await;
 }
 
-/// The new program fails at a node, which goes back to the old one with an empty disk. A later upgrade succeeds.
+/// The new release fails on one node, which is rolled back to the old release with an empty disk. A
+/// later upgrade succeeds.
 async fn taken_back_under_load(algorithm: &str) {
     let Some(old) = released() else { return };
     let directory = TestDir::new(&format!("downgrade-{algorithm}"));
-    let mut cluster = found(&directory, old, algorithm);
+    let mut cluster = bootstrap(&directory, old, algorithm);
     let load = Load::start(cluster.client("client"));
-    load.more(200).await;
-    // At the second, an upgraded node has to accept the old program with its new disk.
+    load.wait_for_writes(200).await;
+    // In the second rollback, an upgraded node must accept the old release on a new disk.
     for node in 1..=2 {
         replace(&mut cluster, node, &load).await;
         cluster.stop_node(node);
         cluster.rejoin_with(node, old);
         cluster.until_logged(node, "this node votes again");
-        load.more(100).await;
+        load.wait_for_writes(100).await;
         replace(&mut cluster, node, &load).await;
     }
     replace(&mut cluster, 3, &load).await;
@@ -493,15 +494,15 @@ async fn an_upgraded_node_of_multipaxos_goes_back_with_an_empty_disk() {
     taken_back_under_load("multipaxos").await;
 }
 
-struct Unheard;
+struct NoopObserver;
 
-impl Completion for Unheard {
+impl Completion for NoopObserver {
     fn durable(&self, _: GroupId, _: Lsn) {}
     fn failed(&self, _: DiskFailure) {}
     fn full(&self, _: bool) {}
 }
 
-/// It would report transactions as committed that it does not find in the database.
+/// The first release would report transactions that it does not find in the database as committed.
 #[test]
 fn the_first_release_rejects_the_upgraded_directory_of_a_participant_with_a_database() {
     let Some(old) = released() else { return };
@@ -513,15 +514,15 @@ fn the_first_release_rejects_the_upgraded_directory_of_a_participant_with_a_data
     let data = dir.join("data-2");
     let (identity, _) = wal::whose(&data).unwrap();
     // The runtime does the same for such a participant.
-    let mut opened = Wal::open(&data, identity, wal::Options::default(), Unheard).unwrap();
+    let mut opened = Wal::open(&data, identity, wal::Options::default(), NoopObserver).unwrap();
     opened.wal.forbid_downgrade();
     drop(opened);
-    // If it started, it would never exit.
+    // Use a timeout, because a node that wrongly starts would never exit.
     let mut command = Command::new("timeout");
     let command = command.arg("60").arg(old);
     let command = command.args(["node", "--config", "old/node-2.toml"]);
-    let ran = command.current_dir(&directory.0).output().unwrap();
-    let said = String::from_utf8(ran.stderr).unwrap();
-    assert_eq!(ran.status.code(), Some(2), "{said}");
-    assert!(said.contains("identity has format version 2"), "{said}");
+    let output = command.current_dir(&directory.0).output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("identity has format version 2"), "{stderr}");
 }

@@ -10,7 +10,7 @@ use bench::{
     harness::LogLoad,
 };
 use libtest_mimic::{Arguments, Failed, Trial};
-use primary_backup::{DIVERGES, FORGETS, PrimaryBackup};
+use primary_backup::{DIVERGES, FORGET_LOG_ON_START, PrimaryBackup};
 use std::{
     env, fs,
     process::{Command, ExitCode},
@@ -19,9 +19,9 @@ use std::{
 
 /// The algorithms that the commands know here. `Shipped` could be added; the tests need only one for
 /// comparison.
-struct Known;
+struct TestRegistry;
 
-impl Registry for Known {
+impl Registry for TestRegistry {
     fn each(visitor: &mut impl Visitor) {
         visitor.visit::<PrimaryBackup, LogLoad>();
         visitor.visit::<raft::Raft, LogLoad>();
@@ -36,11 +36,11 @@ const DIVERGENT: &str = "PRIMARY_BACKUP_DIVERGES";
 fn main() -> ExitCode {
     if env::args()
         .nth(1)
-        .is_some_and(|word| COMMANDS.contains(&word.as_str()))
+        .is_some_and(|arg| COMMANDS.contains(&arg.as_str()))
     {
-        FORGETS.store(env::var_os(FORGETFUL).is_some(), Relaxed);
+        FORGET_LOG_ON_START.store(env::var_os(FORGETFUL).is_some(), Relaxed);
         DIVERGES.store(env::var_os(DIVERGENT).is_some(), Relaxed);
-        return xtask::run::<Known>();
+        return xtask::run::<TestRegistry>();
     }
     let tests = [
         Trial::test("a_study_includes_it", a_study_includes_it),
@@ -133,7 +133,7 @@ fn real_nodes_run_it_and_the_report_ranks_it() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The clients only write, so no client misses anything before the end.
+/// The clients only write, so only the final read can detect the loss.
 fn acknowledged_writes_that_are_lost_fail_the_check() -> Result<(), Failed> {
     let temp = tempfile::tempdir()?;
     let directory = temp.path().join("report");
@@ -171,7 +171,7 @@ fn a_study_includes_it() -> Result<(), Failed> {
 }
 
 fn its_name_is_listed() -> Result<(), Failed> {
-    let said = command("sim --algorithm paxos").expect_err("it is not known here");
-    assert!(said.contains("primarybackup, raft, all"), "{said}");
+    let error = command("sim --algorithm paxos").expect_err("it is not known here");
+    assert!(error.contains("primarybackup, raft, all"), "{error}");
     Ok(())
 }

@@ -23,11 +23,11 @@ use std::{
 };
 
 /// How often the primary asks the backups for their progress.
-const BEAT: Duration = Duration::from_millis(50);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum size of the entries in one message, in bytes.
 const APPEND_BYTES: usize = 1 << 20;
 /// A planted bug that the checker must find: a node forgets its log when it starts.
-pub(crate) static FORGETS: AtomicBool = AtomicBool::new(false);
+pub(crate) static FORGET_LOG_ON_START: AtomicBool = AtomicBool::new(false);
 /// A planted bug that neither clients nor this algorithm's invariants see: the backups commit other
 /// commands than the primary.
 pub(crate) static DIVERGES: AtomicBool = AtomicBool::new(false);
@@ -74,7 +74,7 @@ struct Backup {
     /// The last entry that was sent, and perhaps lost.
     sent: Index,
     /// The last commit index that it was sent.
-    told: Index,
+    sent_commit: Index,
 }
 
 /// One node.
@@ -96,7 +96,7 @@ impl PrimaryBackup {
         self.members.iter().next().expect("there is a member")
     }
 
-    fn leads(&self) -> bool {
+    fn is_primary(&self) -> bool {
         self.node == self.primary()
     }
 
@@ -112,13 +112,13 @@ impl PrimaryBackup {
         });
         let index = Index::ZERO;
         effects.emit(Event::MembersChanged { index, members });
-        self.tell_leader(effects);
-        if self.leads() {
+        self.report_leader(effects);
+        if self.is_primary() {
             self.beat(effects);
         }
     }
 
-    fn tell_leader(&self, effects: &mut Effects<Self>) {
+    fn report_leader(&self, effects: &mut Effects<Self>) {
         effects.emit(Event::LeaderChanged {
             epoch: self.epoch,
             leader: Some(self.primary()),
@@ -130,14 +130,14 @@ impl PrimaryBackup {
         for backup in self.backups.keys() {
             effects.send(*backup, Message::Beat { epoch });
         }
-        effects.set_timer(Beat, BEAT..=BEAT);
+        effects.set_timer(Beat, HEARTBEAT_INTERVAL..=HEARTBEAT_INTERVAL);
     }
 
     fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {
         let hint = Some(self.primary());
         let rejected = |token, reason| Event::Rejected { token, reason };
         match request {
-            Request::Propose { token, .. } if !self.leads() => {
+            Request::Propose { token, .. } if !self.is_primary() => {
                 effects.emit(rejected(token, Reason::NotLeader { hint }));
             }
             Request::Propose { token, commands } => {
@@ -151,7 +151,7 @@ impl PrimaryBackup {
                 }
                 self.append(run, effects);
             }
-            Request::Read { token } if !self.leads() => {
+            Request::Read { token } if !self.is_primary() => {
                 effects.emit(rejected(Some(token), Reason::NotLeader { hint }));
             }
             // This log contains every committed entry, because no other node appends.
@@ -216,7 +216,9 @@ impl Protocol for PrimaryBackup {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let mut log = Tail::after(Index::ZERO, Epoch::ZERO);
-        let records = records.into_iter().filter(|_| !FORGETS.load(Relaxed));
+        let records = records
+            .into_iter()
+            .filter(|_| !FORGET_LOG_ON_START.load(Relaxed));
         for (lsn, Record::Entries { run }) in records {
             if run.first() != log.last().next() {
                 let reason = "entries are missing before it";
@@ -236,7 +238,7 @@ impl Protocol for PrimaryBackup {
             commit: Index::ZERO,
             backups: BTreeMap::new(),
         };
-        if this.leads() {
+        if this.is_primary() {
             this.epoch = Epoch::of_term(boot.0.into());
             let others = this.members.others(node);
             this.backups = others.map(|node| (node, backup.clone())).collect();
@@ -257,7 +259,7 @@ impl Protocol for PrimaryBackup {
                 Message::Beat { epoch } => {
                     if epoch > self.epoch {
                         self.epoch = epoch;
-                        self.tell_leader(effects);
+                        self.report_leader(effects);
                     }
                     let last = self.log.last();
                     effects.send(from, Message::Appended { last });
@@ -274,7 +276,7 @@ impl Protocol for PrimaryBackup {
                     // No progress since the previous heartbeat, so treat the entries as lost.
                     if backup.matched == backup.before {
                         backup.sent = backup.matched;
-                        backup.told = Index::ZERO;
+                        backup.sent_commit = Index::ZERO;
                     }
                     backup.before = backup.matched;
                 }
@@ -285,7 +287,7 @@ impl Protocol for PrimaryBackup {
     }
 
     fn flush(&mut self, _: Time, effects: &mut Effects<Self>) {
-        if !self.leads() {
+        if !self.is_primary() {
             return;
         }
         // An entry that a backup has was on this disk first, because the message waited for it.
@@ -295,11 +297,11 @@ impl Protocol for PrimaryBackup {
         let commit = self.commit;
         for (node, backup) in &mut self.backups {
             while let Some(run) = self.log.gather(backup.sent.next(), APPEND_BYTES) {
-                (backup.sent, backup.told) = (run.last(), commit);
+                (backup.sent, backup.sent_commit) = (run.last(), commit);
                 effects.send(*node, Message::Append { run, commit });
             }
-            if backup.told < commit {
-                backup.told = commit;
+            if backup.sent_commit < commit {
+                backup.sent_commit = commit;
                 effects.send(*node, Message::Commit { commit });
             }
         }
@@ -346,7 +348,7 @@ impl Algorithm for PrimaryBackup {
             active: None,
         };
         Some(LogView {
-            role: match self.leads() {
+            role: match self.is_primary() {
                 true => LogRole::Leader,
                 false => LogRole::Follower,
             },
@@ -365,17 +367,17 @@ impl Algorithm for PrimaryBackup {
 pub(crate) struct OneSequence {
     entries: BTreeMap<Index, Vec<u8>>,
     /// The epoch of the primary's latest incarnation.
-    led: Epoch,
-    judged: [u64; 1],
+    leader_epoch: Epoch,
+    check_counts: [u64; 1],
 }
 
 impl OneSequence {
-    fn see(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
-        self.judged[0] += 1;
+    fn check_run(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
+        self.check_counts[0] += 1;
         let mut index = run.first();
         for payload in run.iter() {
-            let known = self.entries.entry(index).or_insert_with(|| payload.into());
-            if known != payload {
+            let existing = self.entries.entry(index).or_insert_with(|| payload.into());
+            if existing != payload {
                 return Err(Violation {
                     property: Self::PROPERTIES[0],
                     detail: format!("node {node} has another entry {index}"),
@@ -393,14 +395,14 @@ impl Invariants<PrimaryBackup> for OneSequence {
     fn new(_: &(Members, NodeId)) -> Self {
         Self {
             entries: BTreeMap::new(),
-            led: Epoch::ZERO,
-            judged: [0],
+            leader_epoch: Epoch::ZERO,
+            check_counts: [0],
         }
     }
 
     fn durable(&mut self, node: NodeId, record: &Record) -> Result<(), Violation> {
         let Record::Entries { run } = record;
-        self.see(node, run)
+        self.check_run(node, run)
     }
 
     fn sent(&mut self, _: NodeId, _: &Message) -> Result<(), Violation> {
@@ -409,11 +411,14 @@ impl Invariants<PrimaryBackup> for OneSequence {
 
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
-            Event::Committed(run) if !DIVERGES.load(Relaxed) => self.see(node, run),
+            Event::Committed(run) if !DIVERGES.load(Relaxed) => self.check_run(node, run),
             // The primary announces its leadership once per incarnation.
             Event::LeaderChanged { epoch, leader } if *leader == Some(node) => {
-                assert!(*epoch > self.led, "it has led under {epoch} before");
-                self.led = *epoch;
+                assert!(
+                    *epoch > self.leader_epoch,
+                    "it has led under {epoch} before"
+                );
+                self.leader_epoch = *epoch;
                 Ok(())
             }
             _ => Ok(()),
@@ -426,7 +431,7 @@ impl Invariants<PrimaryBackup> for OneSequence {
     }
 
     fn judged(&self) -> &[u64] {
-        &self.judged
+        &self.check_counts
     }
 }
 

@@ -108,7 +108,8 @@ fn a_protocol_knows_the_core_and_no_other_protocol() {
         {
             dependencies.remove("net-quic");
         }
-        // Transactions over replicated shards need a group below them. The crate itself must not.
+        // The tests of replicated shards need a log protocol. The library itself must not depend on
+        // one.
         if protocol == "twophase"
             && !workspace_dependencies(&protocol, &["dependencies"]).contains("raft")
         {

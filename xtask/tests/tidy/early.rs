@@ -78,7 +78,7 @@ fn every_early_call_spells_its_reason() {
 }
 
 #[test]
-fn the_search_tells_a_call_with_a_reason_from_one_without() {
+fn the_search_distinguishes_calls_with_and_without_a_reason() {
     let violations = |text| without_reason(text, &[]);
     assert!(violations("e.send_early(to, f(x), Early::QuorumHolds);").is_empty());
     assert!(violations("fn send_early(&mut self, why: Early) {}").is_empty());

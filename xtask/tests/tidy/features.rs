@@ -21,7 +21,8 @@ fn module(file: &Path, name: &str) -> String {
     flat.or_else(|_| nested()).expect(name)
 }
 
-/// The front page of a public module does. A private one adds methods to the types of others, and each of these does.
+/// A public module names its feature in its module documentation. A private module adds methods to
+/// other modules' types, and each method must name the feature.
 #[test]
 fn an_item_that_needs_a_feature_names_it() {
     let mut checked = 0;

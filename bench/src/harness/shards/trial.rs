@@ -64,7 +64,7 @@ pub(super) struct Trial<'a, S: Subject> {
 
 impl<'a, S: Subject> Trial<'a, S> {
     /// Uses default options, and the first seed from `first` on that places the leaders as needed.
-    pub(super) fn settled(subject: &'a S, first: u64) -> Result<Self, String> {
+    pub(super) fn start_stable(subject: &'a S, first: u64) -> Result<Self, String> {
         Self::new(subject, &subject.options(), SETTLE, first)
     }
 

@@ -141,13 +141,13 @@ pub(super) async fn execute<C: Caller>(
                     _ => router.away_from(node),
                 }
             }
-            Ok(answer) => {
+            Ok(response) => {
                 router.answered(node, load.now());
-                let outcome = client.outcome(&answer);
-                if let (Outcome::Failed, Answer::Refused(refusal)) = (outcome, &answer) {
+                let outcome = client.outcome(&response);
+                if let (Outcome::Failed, Answer::Refused(refusal)) = (outcome, &response) {
                     load.refusals.note_for_good(refusal);
                 }
-                return (outcome, Some(answer));
+                return (outcome, Some(response));
             }
             Err(CallError::Timeout) => {
                 router.timed_out(node, sent, load.now());

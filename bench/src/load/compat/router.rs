@@ -16,7 +16,7 @@ pub struct Router {
     nodes: AtomicU16,
     preferred: AtomicU16,
     /// When that node last responded, in microseconds since the start of the run.
-    answered: AtomicU64,
+    responded_at_us: AtomicU64,
 }
 
 impl Router {
@@ -30,7 +30,7 @@ impl Router {
         Self {
             nodes: AtomicU16::new(nodes),
             preferred: AtomicU16::new(first.0),
-            answered: AtomicU64::new(0),
+            responded_at_us: AtomicU64::new(0),
         }
     }
 
@@ -57,7 +57,7 @@ impl Router {
     /// Records that `node` executed an operation.
     pub fn answered(&self, node: NodeId, now: Duration) {
         if node == self.preferred() {
-            self.answered.store(now.as_micros() as u64, Relaxed);
+            self.responded_at_us.store(now.as_micros() as u64, Relaxed);
         }
     }
 
@@ -65,8 +65,8 @@ impl Router {
     /// node has recently responded to others. In that case it is only slow, and redirects from
     /// other nodes would slow it further.
     pub fn timed_out(&self, node: NodeId, sent: Duration, now: Duration) {
-        let lately = (sent + now) / 2;
-        if Duration::from_micros(self.answered.load(Relaxed)) < lately {
+        let midpoint = (sent + now) / 2;
+        if Duration::from_micros(self.responded_at_us.load(Relaxed)) < midpoint {
             self.away_from(node);
         }
     }

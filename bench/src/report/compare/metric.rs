@@ -14,7 +14,7 @@ use crate::{
 /// The confidence of an interval from per-second samples, which decides nothing.
 const CONFIDENCE: f64 = 0.99;
 /// The fraction of all pairs that counts as most of them.
-const MOST: f64 = 0.75;
+const MAJORITY_SHARE: f64 = 0.75;
 /// The minimum number of seconds on each side for an interval. One from two samples covers only
 /// half of all cases.
 const SECONDS: usize = 5;
@@ -24,12 +24,12 @@ pub(super) struct Metric {
     pub(super) name: &'static str,
     /// Whether higher is better.
     pub(super) gain: bool,
-    pub(super) of: fn(&Run) -> f64,
+    pub(super) select: fn(&Run) -> f64,
     by_second: Option<BySecond>,
     /// Single runs of the same system differ by less than this factor.
     large: f64,
     /// A smaller absolute difference is never large, whatever its factor.
-    least: f64,
+    min_difference: f64,
     /// A smaller absolute difference never counts, however steady it is.
     pub(super) negligible: f64,
     pub(super) format: fn(f64) -> String,
@@ -49,21 +49,21 @@ impl Metric {
         name: &'static str,
         format: fn(f64) -> String,
         large: f64,
-        of: fn(&Run) -> f64,
+        select: fn(&Run) -> f64,
     ) -> Self {
         Self {
             name,
             gain: false,
-            of,
+            select,
             by_second: None,
             large,
-            least: 0.0,
+            min_difference: 0.0,
             negligible: 0.0,
             format,
         }
     }
 
-    const fn by(self, second: BySecond) -> Self {
+    const fn with_by_second(self, second: BySecond) -> Self {
         Self {
             by_second: Some(second),
             ..self
@@ -86,13 +86,13 @@ impl Metric {
     }
 
     /// Whether two single runs differ by more than the noise of any of `rows` such pairs.
-    pub(super) fn is_large(&self, was: f64, is: f64, rows: usize) -> bool {
+    pub(super) fn is_large(&self, old: f64, new: f64, rows: usize) -> bool {
         // The scatter is a rough estimate, so its tails are those of few degrees of freedom.
         let quantile = |rows: usize| critical_value(8, ALPHA / rows as f64);
-        let (less, more) = (was.min(is), was.max(is));
-        more - less > self.least
-            && more > self.large * less
-            && more > self.large.powf(quantile(rows) / quantile(1)) * less
+        let (lower, higher) = (old.min(new), old.max(new));
+        higher - lower > self.min_difference
+            && higher > self.large * lower
+            && higher > self.large.powf(quantile(rows) / quantile(1)) * lower
     }
 
     /// Whether most pairs of one run from each report differ by a large factor in the same
@@ -101,20 +101,20 @@ impl Metric {
     pub(super) fn is_mostly_large(&self, before: &[f64], after: &[f64], side: Side) -> bool {
         let pairs = before
             .iter()
-            .flat_map(|was| after.iter().map(move |is| (*was, *is)));
+            .flat_map(|old| after.iter().map(move |new| (*old, *new)));
         let large =
-            pairs.filter(|(was, is)| self.is_large(*was, *is, 1) && Side::of(*was, *is) == side);
-        large.count() as f64 >= MOST * (before.len() * after.len()) as f64
+            pairs.filter(|(old, new)| self.is_large(*old, *new, 1) && Side::of(*old, *new) == side);
+        large.count() as f64 >= MAJORITY_SHARE * (before.len() * after.len()) as f64
     }
 
     /// The ratio of two groups, from the seconds of their runs. None when there are too few seconds.
     pub(super) fn ratio_of_seconds(&self, a: &Group<'_>, b: &Group<'_>) -> Option<Estimate> {
         let second = self.by_second?;
-        let (BySecond::Mean(of) | BySecond::Median(of)) = second;
+        let (BySecond::Mean(select) | BySecond::Median(select)) = second;
         let seconds = |group: &Group<'_>| -> Vec<f64> {
             let points = group.runs.iter().flat_map(|run| {
                 let points = run.timeline.iter();
-                points.map(move |point| of(run, point))
+                points.map(move |point| select(run, point))
             });
             points.filter(|figure| !figure.is_nan()).collect()
         };
@@ -135,7 +135,7 @@ pub(super) const THROUGHPUT: Metric = Metric {
         run.throughput_ops
     })
 }
-.by(BySecond::Mean(|run, point| {
+.with_by_second(BySecond::Mean(|run, point| {
     // The last second may have been cut short.
     let length = (run.seconds - f64::from(point.second)).clamp(0.1, 1.0);
     point.operations as f64 / length
@@ -146,11 +146,11 @@ pub(super) const METRICS: [Metric; 13] = [
     Metric::new("p50", micros, 2.0, |run| {
         response(run, |latency| latency.p50)
     })
-    .by(BySecond::Median(|_, point| time(point.p50))),
+    .with_by_second(BySecond::Median(|_, point| time(point.p50))),
     Metric::new("p99", micros, TAIL_SCATTER, |run| {
         response(run, |latency| latency.p99)
     })
-    .by(BySecond::Median(|_, point| time(point.p99))),
+    .with_by_second(BySecond::Median(|_, point| time(point.p99))),
     // A single pause of the machine can determine this percentile.
     Metric::new("p99.9", micros, f64::INFINITY, |run| {
         response(run, |latency| latency.p999)
@@ -169,7 +169,7 @@ pub(super) const METRICS: [Metric; 13] = [
     }),
     // In percent of a core. On a busy machine, one second of idle CPU varies by that much.
     Metric {
-        least: 1.0,
+        min_difference: 1.0,
         ..Metric::new(
             "idle CPU",
             |used| format!("{used:.1} %"),
@@ -179,7 +179,7 @@ pub(super) const METRICS: [Metric; 13] = [
     },
     // An election waits for a random time, and may be repeated.
     Metric {
-        least: 500.0,
+        min_difference: 500.0,
         ..Metric::new("outage", outage_text, 3.0, outage)
     },
     outcome("failed or timed out", |run| {
@@ -196,11 +196,11 @@ pub(super) const METRICS: [Metric; 13] = [
 
 /// The share of the operations that had one outcome. A single stall can fail one operation of each
 /// client, so a few failures are no regression.
-const fn outcome(name: &'static str, of: fn(&Run) -> f64) -> Metric {
+const fn outcome(name: &'static str, select: fn(&Run) -> f64) -> Metric {
     Metric {
-        least: 0.005,
+        min_difference: 0.005,
         negligible: 0.001,
-        ..Metric::new(name, percent, TAIL_SCATTER, of)
+        ..Metric::new(name, percent, TAIL_SCATTER, select)
     }
 }
 
@@ -215,12 +215,12 @@ fn outage_text(ms: f64) -> String {
     }
 }
 
-fn response(run: &Run, of: fn(&Latency) -> u64) -> f64 {
-    figure(&run.latency_us, |latency| of(latency) as f64)
+fn response(run: &Run, select: fn(&Latency) -> u64) -> f64 {
+    figure(&run.latency_us, |latency| select(latency) as f64)
 }
 
-fn time(us: u64) -> f64 {
-    figure(&us, |us| *us as f64)
+fn time(microseconds: u64) -> f64 {
+    figure(&microseconds, |microseconds| *microseconds as f64)
 }
 
 /// The sum of a run's outages in milliseconds: infinite if the last one did not end, `NaN` if a

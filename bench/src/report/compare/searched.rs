@@ -6,8 +6,8 @@ use crate::{
         group::{THROUGHPUT_SCATTER, is_same},
         model::{Report, Run},
         number::{grouped, micros},
-        search::{Found, found},
-        table::place_of,
+        search::{SearchResult, search_results},
+        table::placement_of,
     },
     statistics::{Estimate, median, student},
 };
@@ -26,17 +26,19 @@ pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
             };
             // Rates measured under different conditions are not comparable.
             common(first, second, before.algorithm)?;
-            let (bound, was) = (micros(after.bound_us as f64), grouped(rate));
-            let what = match after.is_open() {
+            let (bound, old_rate) = (micros(after.bound_us as f64), grouped(rate));
+            let description = match after.is_open() {
                 true => {
                     format!("a search could not measure whether any rate keeps p99 within {bound}")
                 }
                 false => format!("a search found no rate that keeps p99 within {bound}"),
             };
-            let ending = after.ending().map(|ending| format!("; {ending}"));
-            let ending = ending.unwrap_or_default();
+            let stop_reason = after
+                .stop_reason()
+                .map(|stop_reason| format!("; {stop_reason}"));
+            let stop_reason = stop_reason.unwrap_or_default();
             Some(format!(
-                "{}: {what}; it was {was} /s{ending}",
+                "{}: {description}; it was {old_rate} /s{stop_reason}",
                 after.algorithm
             ))
         });
@@ -51,12 +53,12 @@ pub(super) fn compare(first: &Report, second: &Report, alpha: f64, comparison: &
             continue;
         };
         let bound = micros(before.bound_us as f64);
-        let what = format!("{}, {}, p99 within {bound}", run.title(), place_of(run));
-        match difference(&what, &before, &after, alpha) {
+        let subject = format!("{}, {}, p99 within {bound}", run.title(), placement_of(run));
+        match difference(&subject, &before, &after, alpha) {
             Some(difference) => comparison.differences.push(difference),
             None => {
-                let (was, is) = (before.rate_text(), after.rate_text());
-                let line = format!("{what}: {was} in the first, {is} in the second");
+                let (old, new) = (before.rate_text(), after.rate_text());
+                let line = format!("{subject}: {old} in the first, {new} in the second");
                 comparison.left_out.push(line);
             }
         }
@@ -69,13 +71,13 @@ pub(super) fn count(first: &Report, second: &Report) -> usize {
 }
 
 /// Searches of both reports for the same algorithm and bound.
-fn pairs<'a>(first: &'a Report, second: &'a Report) -> Vec<(Found<'a>, Found<'a>)> {
-    let mut theirs = found(second);
-    let pairs = found(first).into_iter().filter_map(|before| {
+fn pairs<'a>(first: &'a Report, second: &'a Report) -> Vec<(SearchResult<'a>, SearchResult<'a>)> {
+    let mut theirs = search_results(second);
+    let pairs = search_results(first).into_iter().filter_map(|before| {
         let key = (before.algorithm, before.bound_us);
-        let is_same = |after: &Found<'_>| (after.algorithm, after.bound_us) == key;
-        let at = theirs.iter().position(is_same)?;
-        Some((before, theirs.swap_remove(at)))
+        let is_same = |after: &SearchResult<'_>| (after.algorithm, after.bound_us) == key;
+        let index = theirs.iter().position(is_same)?;
+        Some((before, theirs.swap_remove(index)))
     });
     pairs.collect()
 }
@@ -88,15 +90,20 @@ fn common<'a>(first: &'a Report, second: &Report, algorithm: &str) -> Option<&'a
 
 /// Returns `None` if a search found no rate, or stopped at a rate that could not be measured, so
 /// that neither system is known to be better.
-fn difference(what: &str, before: &Found<'_>, after: &Found<'_>, alpha: f64) -> Option<Change> {
+fn difference(
+    subject: &str,
+    before: &SearchResult<'_>,
+    after: &SearchResult<'_>,
+    alpha: f64,
+) -> Option<Change> {
     let medians = [before.rate?, after.rate?];
-    let rates = |found: &Found<'_>| -> Vec<f64> {
-        let searches = found.searches.iter();
+    let rates = |search_result: &SearchResult<'_>| -> Vec<f64> {
+        let searches = search_result.searches.iter();
         searches.filter_map(|search| search.rate).collect()
     };
-    let (was, is) = (rates(before), rates(after));
-    let repeated = was.len().min(is.len()) >= REPETITIONS;
-    let ratio = student::ratio(&is, &was, alpha)
+    let (old, new) = (rates(before), rates(after));
+    let repeated = old.len().min(new.len()) >= REPETITIONS;
+    let ratio = student::ratio(&new, &old, alpha)
         .filter(|_| repeated)
         .unwrap_or(Estimate {
             value: medians[1] / medians[0],
@@ -106,9 +113,9 @@ fn difference(what: &str, before: &Found<'_>, after: &Found<'_>, alpha: f64) -> 
     // A search that could not measure a rate may have stopped too low. Its true limit is still
     // below the next rate that failed.
     let at_best = match side {
-        Some(Side::Less) => (after.most_possible(), was.clone()),
-        Some(Side::More) => (is.clone(), before.most_possible()),
-        None => (is.clone(), was.clone()),
+        Some(Side::Less) => (after.most_possible(), old.clone()),
+        Some(Side::More) => (new.clone(), before.most_possible()),
+        None => (new.clone(), old.clone()),
     };
     let value = median(&at_best.0)? / median(&at_best.1)?;
     let at_best = Estimate {
@@ -117,10 +124,10 @@ fn difference(what: &str, before: &Found<'_>, after: &Found<'_>, alpha: f64) -> 
     };
     let is_certain = side.is_none() || side_of(&at_best) == side;
     is_certain.then(|| Change {
-        what: what.to_owned(),
+        what: subject.to_owned(),
         metric: "highest rate",
         ratio,
-        repetitions: (was.len(), is.len()),
+        repetitions: (old.len(), new.len()),
         by_second: false,
         call: THROUGHPUT.call(side),
         subject: Subject::Algorithm,
@@ -131,13 +138,13 @@ fn difference(what: &str, before: &Found<'_>, after: &Found<'_>, alpha: f64) -> 
 
 /// The side of 1 on which a ratio lies, if it differs by more than noise.
 fn side_of(ratio: &Estimate) -> Option<Side> {
-    let (low, high, by_chance) = match ratio.interval {
+    let (low, high, noise_margin) = match ratio.interval {
         Some((low, high)) => (low, high, RESOLUTION),
         None => (ratio.value, ratio.value, THROUGHPUT_SCATTER),
     };
-    if low > by_chance {
+    if low > noise_margin {
         Some(Side::More)
-    } else if high < 1.0 / by_chance {
+    } else if high < 1.0 / noise_margin {
         Some(Side::Less)
     } else {
         None

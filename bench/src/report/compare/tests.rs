@@ -56,8 +56,8 @@ fn tries(repetitions: u32, slower: f64, noise: f64) -> (usize, usize) {
         })
         .collect();
     let failed = compared.iter().filter(|c| c.worse_by(0.05).count() > 0);
-    let worse = compared.iter().filter(|c| c.worse_by(0.0).count() > 0);
-    (failed.count(), worse.count())
+    let regressions = compared.iter().filter(|c| c.worse_by(0.0).count() > 0);
+    (failed.count(), regressions.count())
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn equal_runs_are_never_reported_as_different() {
 
 #[test]
 fn an_interval_needs_five_measurements_and_not_only_five_runs() {
-    let with = |cpu_us: [f64; 2]| {
+    let report_with = |cpu_us: [f64; 2]| {
         let mut report = report(5, 1.0, 0.02, 1);
         let cpu_us = cpu_us.into_iter().chain([f64::NAN; 3]);
         for (run, cpu_us) in report.runs.iter_mut().zip(cpu_us) {
@@ -85,7 +85,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
         }
         report
     };
-    let comparison = Diff::between(&with([100.0, 101.0]), &with([110.0, 111.0]));
+    let comparison = Diff::between(&report_with([100.0, 101.0]), &report_with([110.0, 111.0]));
     let mut differences = comparison.differences.iter();
     let cpu = differences.find(|difference| difference.metric == "CPU/op");
     let cpu = cpu.expect("both have measured it");
@@ -125,7 +125,7 @@ fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
     }
 }
 
-/// As in reports of `cargo xtask peers`.
+/// Reports of `cargo xtask peers` include other systems.
 #[test]
 fn another_system_that_is_slower_or_invalid_fails_nothing() {
     let [first, mut second] = [1.0, 1.5].map(|slower| {
@@ -153,9 +153,9 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
     }
     let comparison = Diff::between(&first, &second);
     for metric in ["p50", "p99", "CPU/op"] {
-        let named = format!("{metric}: not measured in the second");
+        let expected = format!("{metric}: not measured in the second");
         let mut left_out = comparison.left_out.iter();
-        assert!(left_out.any(|line| line.ends_with(&named)), "{metric}");
+        assert!(left_out.any(|line| line.ends_with(&expected)), "{metric}");
     }
     assert!(!comparison.is_empty(), "throughput is there");
 }
@@ -173,8 +173,11 @@ fn newly_invalid_run_fails_the_comparison() {
     for report in [&mut first, &mut second] {
         report.runs[0].algorithm = "echo".into();
     }
-    let spoilt = Diff::invalidated(&first, &second);
-    assert!(spoilt.is_empty(), "the machine is not what is compared");
+    let invalidated = Diff::invalidated(&first, &second);
+    assert!(
+        invalidated.is_empty(),
+        "the machine is not what is compared"
+    );
 }
 
 /// For example, the earlier run was `starved`, on a machine where every open loop is invalid.
@@ -192,11 +195,11 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
         ok: false,
         detail: "a stale read".into(),
     });
-    let said = Diff::invalidated(&invalid, &broken);
-    assert_eq!(said.len(), 1);
+    let messages = Diff::invalidated(&invalid, &broken);
+    assert_eq!(messages.len(), 1);
     assert!(
-        said[0].ends_with(": not linearizable: a stale read"),
-        "{said:?}"
+        messages[0].ends_with(": not linearizable: a stale read"),
+        "{messages:?}"
     );
     assert!(
         Diff::invalidated(&broken, &broken).is_empty(),
@@ -208,12 +211,12 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     if let Some(check) = &mut run.check {
         check.detail = "unchecked: node 2 is silent".into();
     }
-    let said = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
+    let messages = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked);
     assert!(
-        said[0].ends_with(": unchecked: node 2 is silent"),
-        "{said:?}"
+        messages[0].ends_with(": unchecked: node 2 is silent"),
+        "{messages:?}"
     );
-    assert!(!said[0].contains("not linearizable"), "{said:?}");
+    assert!(!messages[0].contains("not linearizable"), "{messages:?}");
 }
 
 #[test]
@@ -242,8 +245,8 @@ fn a_stall_is_worse_although_most_seconds_are_as_before() {
         (point.operations, point.p50, point.p99, point.max) = (0, 0, 0, 0);
     }
     let comparison = Diff::between(&first, &second);
-    let worse: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
-    assert_eq!(worse, ["operations/s", "p99"]);
+    let regressions: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
+    assert_eq!(regressions, ["operations/s", "p99"]);
     let text = comparison.render();
     assert!(
         text.contains("worse †") && text.contains("after a stall"),
@@ -266,15 +269,15 @@ fn a_stall_of_two_seconds_in_eight_is_worse() {
         point.p99 *= 5;
     }
     let comparison = Diff::between(&first, &second);
-    let worse: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
-    assert_eq!(worse, ["operations/s", "p99"]);
+    let regressions: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
+    assert_eq!(regressions, ["operations/s", "p99"]);
 }
 
 /// A baseline is measured for two seconds. Equal systems differ this much in one comparison out of
 /// six.
 #[test]
 fn two_seconds_are_too_few_to_confirm_a_small_difference() {
-    let with = |operations: [u64; 2]| {
+    let report_with = |operations: [u64; 2]| {
         let mut report = report(1, 1.0, 0.02, 1);
         let run = &mut report.runs[0];
         run.seconds = 2.0;
@@ -285,7 +288,10 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
         run.throughput_ops = operations.iter().sum::<u64>() as f64 / 2.0;
         report
     };
-    let (first, second) = (with([100_000, 101_000]), with([94_000, 95_000]));
+    let (first, second) = (
+        report_with([100_000, 101_000]),
+        report_with([94_000, 95_000]),
+    );
     let comparison = Diff::between(&first, &second);
     let calls: Vec<_> = comparison.differences.iter().map(|d| d.call).collect();
     assert!(!calls.is_empty() && calls.iter().all(|call| *call == Call::Open));
@@ -293,7 +299,7 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
 
 /// The verdict on outages; each report has one run for each.
 fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call> {
-    let with = |outages: &[Option<f64>]| {
+    let report_with = |outages: &[Option<f64>]| {
         let repetitions = u32::try_from(outages.len()).unwrap();
         let mut report = report(repetitions, 1.0, 0.02, 1);
         for (run, outage_ms) in report.runs.iter_mut().zip(outages) {
@@ -308,7 +314,7 @@ fn call_of_outages(before: &[Option<f64>], after: &[Option<f64>]) -> Option<Call
         }
         report
     };
-    let comparison = Diff::between(&with(before), &with(after));
+    let comparison = Diff::between(&report_with(before), &report_with(after));
     let mut differences = comparison.differences.into_iter();
     let outage = differences.find(|difference| difference.metric == "outage");
     outage.map(|outage| outage.call)
@@ -335,7 +341,7 @@ fn difference_within_the_variation_between_runs_is_inconclusive() {
 }
 
 /// A report of searches that found these rates, each ended by a step for this reason, and of runs at all of the rate.
-fn searched(rates: &[Option<f64>], why: &str) -> Report {
+fn searched(rates: &[Option<f64>], reason: &str) -> Report {
     let repetitions = u32::try_from(rates.len()).unwrap();
     let mut report = report(repetitions, 1.0, 0.02, 1);
     for (run, rate) in report.runs.iter_mut().zip(rates) {
@@ -351,7 +357,7 @@ fn searched(rates: &[Option<f64>], why: &str) -> Report {
             throughput_ops: 100.0,
             p99_us: 12_000,
             held: false,
-            why: why.into(),
+            why: reason.into(),
         }],
     };
     report.searches = (0..).zip(rates).map(search).collect();
@@ -370,36 +376,41 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
     slower.searches[4].steps[0].why = STARVED.into();
     assert_eq!(calls(&five(5_000.0), &slower), [Call::Worse]);
 
-    let one = |rate| searched(&[Some(rate)], SLOW);
-    let mut slower = one(950.0);
+    let single_search = |rate| searched(&[Some(rate)], SLOW);
+    let mut slower = single_search(950.0);
     let mut starved = slower.searches[0].steps[0].clone();
     (starved.rate, starved.why) = (1_000.0, STARVED.into());
     slower.searches[0].steps[0].rate = 1_050.0;
     slower.searches[0].steps.push(starved);
-    assert_eq!(calls(&one(5_000.0), &slower), [Call::Worse]);
-    assert_eq!(calls(&one(1_200.0), &slower), [], "it may hold 1,050");
+    assert_eq!(calls(&single_search(5_000.0), &slower), [Call::Worse]);
+    assert_eq!(
+        calls(&single_search(1_200.0), &slower),
+        [],
+        "it may hold 1,050"
+    );
 }
 
 #[test]
 fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
-    let spoilt = |before, after, why| {
-        let (before, after) = (searched(&[before], SLOW), searched(&[after], why));
+    let invalidated = |before, after, reason| {
+        let (before, after) = (searched(&[before], SLOW), searched(&[after], reason));
         Diff::invalidated(&before, &after)
     };
-    let said = spoilt(Some(5_000.0), None, SLOW);
-    assert_eq!(said.len(), 1);
-    assert!(said[0].starts_with("raft: a search found no rate"));
-    let said = spoilt(Some(5_000.0), None, STARVED);
+    let messages = invalidated(Some(5_000.0), None, SLOW);
+    assert_eq!(messages.len(), 1);
+    assert!(messages[0].starts_with("raft: a search found no rate"));
+    let messages = invalidated(Some(5_000.0), None, STARVED);
     assert!(
-        said[0].starts_with("raft: a search could not measure") && said[0].contains(STARVED),
-        "{said:?}"
+        messages[0].starts_with("raft: a search could not measure")
+            && messages[0].contains(STARVED),
+        "{messages:?}"
     );
-    assert!(spoilt(None, Some(5_000.0), SLOW).is_empty());
-    assert!(spoilt(None, None, SLOW).is_empty(), "it was so before");
+    assert!(invalidated(None, Some(5_000.0), SLOW).is_empty());
+    assert!(invalidated(None, None, SLOW).is_empty(), "it was so before");
     let (before, mut after) = (searched(&[Some(5_000.0)], SLOW), searched(&[None], SLOW));
     after.runs[0].nodes += 2;
-    let spoilt = Diff::invalidated(&before, &after);
-    assert!(spoilt.is_empty(), "more nodes hold less");
+    let invalidated = Diff::invalidated(&before, &after);
+    assert!(invalidated.is_empty(), "more nodes hold less");
 }
 
 /// The verdicts on the searched rate, and on the other metrics.
@@ -415,18 +426,28 @@ fn calls_of_searches(first: &Report, second: &Report) -> (Vec<Call>, usize) {
 /// A search run's throughput is just the requested rate, and its latency depends on that rate.
 #[test]
 fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
-    let one = |rate| searched(&[Some(rate)], SLOW);
-    let with = |first, second| calls_of_searches(&one(first), &one(second));
-    assert_eq!(with(5_000.0, 4_560.0), (vec![Call::Open], 0));
-    assert_eq!(with(5_000.0, 8_000.0), (vec![Call::Better], 0));
-    assert_eq!(with(5_000.0, 3_000.0), (vec![Call::Worse], 0));
-    let (rate, others) = with(5_000.0, 5_000.0);
+    let single_search = |rate| searched(&[Some(rate)], SLOW);
+    let compare_rates =
+        |first, second| calls_of_searches(&single_search(first), &single_search(second));
+    assert_eq!(compare_rates(5_000.0, 4_560.0), (vec![Call::Open], 0));
+    assert_eq!(compare_rates(5_000.0, 8_000.0), (vec![Call::Better], 0));
+    assert_eq!(compare_rates(5_000.0, 3_000.0), (vec![Call::Worse], 0));
+    let (rate, others) = compare_rates(5_000.0, 5_000.0);
     assert_eq!(rate, [Call::Open]);
     assert!(others > 3, "latencies and costs");
-    let five = |rate: f64| searched(&[0.99, 1.0, 1.0, 1.0, 1.01].map(|by| Some(by * rate)), SLOW);
-    let with = |second| calls_of_searches(&five(5_000.0), &five(second)).0;
-    assert_eq!(with(4_560.0), [Call::Open], "the resolution of a search");
-    assert_eq!(with(4_200.0), [Call::Worse]);
+    let five = |rate: f64| {
+        searched(
+            &[0.99, 1.0, 1.0, 1.0, 1.01].map(|factor| Some(factor * rate)),
+            SLOW,
+        )
+    };
+    let compare_rates = |second| calls_of_searches(&five(5_000.0), &five(second)).0;
+    assert_eq!(
+        compare_rates(4_560.0),
+        [Call::Open],
+        "the resolution of a search"
+    );
+    assert_eq!(compare_rates(4_200.0), [Call::Worse]);
 }
 
 #[test]
@@ -441,7 +462,7 @@ fn rate_limited_by_the_clients_is_not_a_regression() {
         text.contains("5 000 in the first, at least 3 000 in the second"),
         "{text}"
     );
-    // It is worse than at least 5,000.
+    // The second result is a regression from a rate of at least 5,000.
     let (starved, slow) = (
         searched(&[Some(5_000.0)], STARVED),
         searched(&[Some(3_000.0)], SLOW),
@@ -463,7 +484,7 @@ fn a_longer_outage_is_worse_and_one_that_does_not_end_is_the_longest() {
 #[test]
 fn new_failures_aborts_and_memory_are_regressions() {
     for repetitions in [1, 5] {
-        let worse = |change: fn(&mut Run)| -> Vec<_> {
+        let regressions_after = |change: fn(&mut Run)| -> Vec<_> {
             let mut first = report(repetitions, 1.0, 0.02, 1);
             for run in &mut first.runs {
                 (run.failed, run.timeouts) = (0, 0);
@@ -476,28 +497,34 @@ fn new_failures_aborts_and_memory_are_regressions() {
                 .map(|change| change.metric)
                 .collect()
         };
-        assert_eq!(worse(|run| run.failed = 4_000), ["failed or timed out"]);
-        assert_eq!(worse(|run| run.timeouts = 4_000), ["failed or timed out"]);
-        assert_eq!(worse(|run| run.aborted = 4_000), ["aborted"]);
-        assert_eq!(worse(|run| run.rss_bytes_max *= 3), ["memory"]);
-        assert!(worse(|run| run.timeouts = 3).is_empty());
+        assert_eq!(
+            regressions_after(|run| run.failed = 4_000),
+            ["failed or timed out"]
+        );
+        assert_eq!(
+            regressions_after(|run| run.timeouts = 4_000),
+            ["failed or timed out"]
+        );
+        assert_eq!(regressions_after(|run| run.aborted = 4_000), ["aborted"]);
+        assert_eq!(regressions_after(|run| run.rss_bytes_max *= 3), ["memory"]);
+        assert!(regressions_after(|run| run.timeouts = 3).is_empty());
     }
 }
 
 #[test]
 fn missing_algorithm_is_reported_unlike_a_missing_baseline_or_a_new_row() {
-    let few = report(5, 1.0, 0.02, 1);
-    let mut all = few.clone();
+    let small_report = report(5, 1.0, 0.02, 1);
+    let mut all = small_report.clone();
     all.runs.extend(["paxos", "echo"].map(|name| Run {
         algorithm: name.into(),
-        ..few.runs[0].clone()
+        ..small_report.runs[0].clone()
     }));
-    let missing = Diff::between(&all, &few).missing;
+    let missing = Diff::between(&all, &small_report).missing;
     assert!(
         matches!(&missing[..], [row] if row.starts_with("paxos")),
         "{missing:?}"
     );
-    assert!(Diff::between(&few, &all).missing.is_empty());
+    assert!(Diff::between(&small_report, &all).missing.is_empty());
 }
 
 #[test]

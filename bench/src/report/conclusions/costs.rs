@@ -13,17 +13,20 @@ pub(super) const MANY_RETRIES: f64 = 0.5;
 /// kernel use much of the rest.
 const CPU_BOUND: f64 = 0.4;
 /// A cause must account for this share of a gap, on a logarithmic scale.
-const EXPLAINED: f64 = 0.75;
+const MIN_EXPLAINED_SHARE: f64 = 0.75;
 
-/// A sentence about the costs in which `behind` exceeds `ahead`. It names a cause only if that is
+/// A sentence about the costs in which `slower` exceeds `faster`. It names a cause only if that is
 /// large enough to produce the gap.
-pub(super) fn explanation(ahead: &Group<'_>, behind: &Group<'_>, machine: &Environment) -> String {
-    let pair = Pair { ahead, behind };
+pub(super) fn explanation(faster: &Group<'_>, slower: &Group<'_>, machine: &Environment) -> String {
+    let pair = Pair {
+        ahead: faster,
+        behind: slower,
+    };
     let cause = pair
         .conflicts()
         .or_else(|| pair.cpu(machine))
         .or_else(|| pair.stage());
-    let name = behind.first().title();
+    let name = slower.first().title();
     let mut costs =
         Vec::from_iter(pair.count("messages", |group| group.cost(|cost| cost.messages)));
     costs.extend(pair.count("syncs", |group| group.cost(|cost| cost.syncs)));
@@ -56,8 +59,8 @@ fn cpu_time(group: &Group<'_>) -> f64 {
     group.cost(|cost| cost.cpu_us)
 }
 
-fn describe_cpu_time((more, less): (f64, f64)) -> String {
-    format!("{} of CPU time against {}", micros(more), micros(less))
+fn describe_cpu_time((higher, lower): (f64, f64)) -> String {
+    format!("{} of CPU time against {}", micros(higher), micros(lower))
 }
 
 struct Pair<'a> {
@@ -67,37 +70,38 @@ struct Pair<'a> {
 
 impl Pair<'_> {
     /// A cost of the group behind and of the group ahead, if the first is clearly higher.
-    fn higher(&self, of: impl Fn(&Group<'_>) -> f64) -> Option<(f64, f64)> {
-        let (more, less) = (of(self.behind), of(self.ahead));
-        (more > THROUGHPUT_SCATTER * less).then_some((more, less))
+    fn higher(&self, select: impl Fn(&Group<'_>) -> f64) -> Option<(f64, f64)> {
+        let (higher, lower) = (select(self.behind), select(self.ahead));
+        (higher > THROUGHPUT_SCATTER * lower).then_some((higher, lower))
     }
 
     /// Whether a slowdown by this factor accounts for the gap. Open loops are ranked by their tails,
     /// which mean costs cannot explain.
     fn is_explained_by(&self, slowdown: f64) -> bool {
         let gap = self.ahead.goodput() / self.behind.goodput();
-        self.behind.first().rate.is_none() && slowdown >= gap.powf(EXPLAINED)
+        self.behind.first().rate.is_none() && slowdown >= gap.powf(MIN_EXPLAINED_SHARE)
     }
 
     fn conflicts(&self) -> Option<String> {
         if self.behind.livelocks() > 0 && self.behind.goodput() == 0.0 {
             return Some("retries without ever completing an operation".to_owned());
         }
-        let (more, less) = self.higher(retries)?;
-        self.is_explained_by((1.0 + more) / (1.0 + less)).then(|| {
-            let (more, less) = (decimals(more, 2), decimals(less, 2));
-            format!("retries {more} times per operation against {less}")
-        })
+        let (higher, lower) = self.higher(retries)?;
+        self.is_explained_by((1.0 + higher) / (1.0 + lower))
+            .then(|| {
+                let (higher, lower) = (decimals(higher, 2), decimals(lower, 2));
+                format!("retries {higher} times per operation against {lower}")
+            })
     }
 
     fn cpu(&self, machine: &Environment) -> Option<String> {
-        let (more, less) = (cpu_time(self.behind), cpu_time(self.ahead));
-        let busy_cores = more * self.behind.goodput() / 1e6;
+        let (higher, lower) = (cpu_time(self.behind), cpu_time(self.ahead));
+        let busy_cores = higher * self.behind.goodput() / 1e6;
         // The cores of this machine do not limit nodes on other hosts.
         let is_local = self.behind.first().placement == "same host";
         let is_bound = is_local && busy_cores >= CPU_BOUND * f64::from(machine.cores);
-        (is_bound && self.is_explained_by(more / less))
-            .then(|| format!("uses {}", describe_cpu_time((more, less))))
+        (is_bound && self.is_explained_by(higher / lower))
+            .then(|| format!("uses {}", describe_cpu_time((higher, lower))))
     }
 
     /// A stage of a write whose added time accounts for the gap. The time in the queue and the
@@ -112,18 +116,24 @@ impl Pair<'_> {
             .ahead
             .median(|run| figure(&run.latency_us, |latency| latency.mean));
         let writes = 1.0 - self.behind.first().read_ratio;
-        STAGES.into_iter().find_map(|(name, of)| {
-            let (more, less) =
-                self.higher(|group| group.median(|run| figure(&run.stages_us, of)))?;
-            self.is_explained_by(1.0 + writes * (more - less) / latency)
-                .then(|| format!("waits {} for {name} against {}", micros(more), micros(less)))
+        STAGES.into_iter().find_map(|(name, select)| {
+            let (higher, lower) =
+                self.higher(|group| group.median(|run| figure(&run.stages_us, select)))?;
+            self.is_explained_by(1.0 + writes * (higher - lower) / latency)
+                .then(|| {
+                    format!(
+                        "waits {} for {name} against {}",
+                        micros(higher),
+                        micros(lower)
+                    )
+                })
         })
     }
 
     /// `10.00 messages against 0.21`.
-    fn count(&self, name: &str, of: fn(&Group<'_>) -> f64) -> Option<String> {
-        let (more, less) = self.higher(of)?;
-        let (more, less) = (decimals(more, 2), decimals(less, 2));
-        (more != less).then(|| format!("{more} {name} against {less}"))
+    fn count(&self, name: &str, select: fn(&Group<'_>) -> f64) -> Option<String> {
+        let (higher, lower) = self.higher(select)?;
+        let (higher, lower) = (decimals(higher, 2), decimals(lower, 2));
+        (higher != lower).then(|| format!("{higher} {name} against {lower}"))
     }
 }

@@ -5,7 +5,7 @@ use crate::report::{
     group::{Group, REPETITIONS, THROUGHPUT_SCATTER},
     model::Environment,
     number::{factor, listed, micros, percent, rate},
-    search::Found,
+    search::SearchResult,
 };
 
 /// The figure by which a group is ranked, with its unit.
@@ -26,26 +26,30 @@ fn described(group: &Group<'_>) -> String {
     format!("{} ({}{p50})", group.first().title(), headline(group))
 }
 
-/// How many times better `ahead` is; none if the two figures have no ratio.
-fn ratio(ahead: &Group<'_>, behind: &Group<'_>) -> Option<f64> {
+/// How many times better `faster` is; none if the two figures have no ratio.
+fn ratio(faster: &Group<'_>, slower: &Group<'_>) -> Option<f64> {
     let p99 = |group: &Group<'_>| group.response(|latency| latency.p99);
-    let ratio = match (ahead.first().rate, behind.lost_share()) {
-        (None, _) => ahead.goodput() / behind.goodput(),
-        (Some(_), None) => p99(behind) / p99(ahead),
+    let ratio = match (faster.first().rate, slower.lost_share()) {
+        (None, _) => faster.goodput() / slower.goodput(),
+        (Some(_), None) => p99(slower) / p99(faster),
         (Some(_), Some(_)) => return None,
     };
     ratio.is_normal().then_some(ratio)
 }
 
-/// `ranked` has at least one group, the best first. `explains`: whether to name the cause as well.
-pub(super) fn sentence(ranked: &[&Group<'_>], environment: &Environment, explains: bool) -> String {
+/// `ranked` has at least one group, the best first. `with_explanation`: whether to name the cause as well.
+pub(super) fn sentence(
+    ranked: &[&Group<'_>],
+    environment: &Environment,
+    with_explanation: bool,
+) -> String {
     let best = ranked[0];
     if ranked.iter().all(|group| group.goodput() == 0.0) {
         let names: Vec<_> = ranked.iter().map(|group| group.first().title()).collect();
         return format!("{} completed no operation.", listed(&names));
     }
-    let (tied, behind) = ranked.split_at(ranked.partition_point(|group| group.rank == best.rank));
-    let mut text = match (tied, behind) {
+    let (tied, slower) = ranked.split_at(ranked.partition_point(|group| group.rank == best.rank));
+    let mut text = match (tied, slower) {
         ([_], []) => {
             return format!(
                 "{} has no rival under the same conditions.",
@@ -56,14 +60,14 @@ pub(super) fn sentence(ranked: &[&Group<'_>], environment: &Environment, explain
         _ => tie(tied),
     };
     // A leader with noisy runs may be ahead of nobody, so name only pairs that are resolved.
-    let winner = behind
+    let winner = slower
         .first()
         .and_then(|next| tied.iter().find(|group| group.is_ahead_of(next)));
     let Some(winner) = winner else {
         return text;
     };
-    let next = behind[0];
-    let last = behind[1..]
+    let next = slower[0];
+    let last = slower[1..]
         .iter()
         .copied()
         .rfind(|group| winner.is_ahead_of(group));
@@ -90,7 +94,7 @@ pub(super) fn sentence(ranked: &[&Group<'_>], environment: &Environment, explain
         " {subject} beats {}, which exceeds {noise}.",
         listed(&margins)
     ));
-    if explains {
+    if with_explanation {
         text.push(' ');
         text.push_str(&costs::explanation(
             winner,
@@ -119,7 +123,7 @@ fn tie(tied: &[&Group<'_>]) -> String {
 }
 
 /// The same for the two highest rates that searches found, as a sentence with a space in front.
-pub(super) fn of_searches(first: &Found<'_>, second: &Found<'_>) -> String {
+pub(super) fn of_searches(first: &SearchResult<'_>, second: &SearchResult<'_>) -> String {
     let Some((best, next)) = first.rate.zip(second.rate) else {
         return String::new();
     };

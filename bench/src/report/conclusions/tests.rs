@@ -117,8 +117,8 @@ fn noise_that_hides_the_difference_is_the_conclusion() {
         &["difference of 4 % is within the noise (--repeat 5"],
     );
     // 26 and 18 operations in all.
-    let few = report([run("twophase", 3.25), run("threephase", 2.25)]);
-    assert_concludes(&few, &["of 44 % is within the noise"]);
+    let low_throughput = report([run("twophase", 3.25), run("threephase", 2.25)]);
+    assert_concludes(&low_throughput, &["of 44 % is within the noise"]);
     // The medians differ by half, but the repetitions differ by more.
     let raft = [6_000.0, 15_000.0, 16_000.0].map(|ops| run("raft", ops));
     let other = [9_000.0, 10_000.0, 17_000.0].map(|ops| run("multipaxos", ops));
@@ -233,11 +233,11 @@ fn cold_keys_of_paxos_are_estimated_from_the_workload() {
 
 #[test]
 fn a_percentile_is_a_bound_if_it_is_a_timeout_and_absent_if_operations_are_too_few() {
-    let few = Run {
+    let few_timeouts = Run {
         timeouts: 20,
         ..run("raft", 50.0)
     };
-    let row = row(&report([few]), "raft");
+    let row = row(&report([few_timeouts]), "raft");
     let cells: Vec<_> = row
         .split("  ")
         .map(str::trim)
@@ -248,17 +248,17 @@ fn a_percentile_is_a_bound_if_it_is_a_timeout_and_absent_if_operations_are_too_f
 
 #[test]
 fn clusters_of_different_sizes_are_not_compared_by_their_baselines() {
-    let sized = |nodes, echo| {
+    let report_with = |nodes, echo| {
         let raft = Run {
             nodes,
             ..run("raft", 9_000.0)
         };
         report([raft, run("echo", echo)])
     };
-    let comparison = Diff::between(&sized(3, 50_000.0), &sized(5, 90_000.0));
+    let comparison = Diff::between(&report_with(3, 50_000.0), &report_with(5, 90_000.0));
     assert!(comparison.is_empty());
     assert!(!comparison.render().contains("better"));
-    let same_size = Diff::between(&sized(3, 50_000.0), &sized(3, 90_000.0));
+    let same_size = Diff::between(&report_with(3, 50_000.0), &report_with(3, 90_000.0));
     assert!(same_size.render().contains("baselines differ too"));
 }
 

@@ -23,13 +23,13 @@ const LOST: f64 = 0.02;
 
 /// The figure by which a group is ranked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RankCriterion {
     Throughput,
     P99,
     Lost,
 }
 
-impl By {
+impl RankCriterion {
     fn of(self, run: &Run) -> f64 {
         match self {
             Self::Throughput => run.throughput_ops,
@@ -59,50 +59,55 @@ impl By {
 impl Group<'_> {
     /// If an open loop completes everything, its throughput is the requested rate, and differences
     /// are noise.
-    fn ranked_by(&self) -> By {
+    fn ranked_by(&self) -> RankCriterion {
         match self.first().mode {
-            Loop::Closed => By::Throughput,
-            Loop::Open if By::Lost.figure(self) <= LOST => By::P99,
-            Loop::Open => By::Lost,
+            Loop::Closed => RankCriterion::Throughput,
+            Loop::Open if RankCriterion::Lost.figure(self) <= LOST => RankCriterion::P99,
+            Loop::Open => RankCriterion::Lost,
         }
     }
 
     /// The sort key, compared lexicographically.
     fn score(&self) -> [f64; 2] {
         match self.ranked_by() {
-            By::Lost => [By::Lost.figure(self), By::P99.figure(self)],
-            by => [0.0, by.figure(self)],
+            RankCriterion::Lost => [
+                RankCriterion::Lost.figure(self),
+                RankCriterion::P99.figure(self),
+            ],
+            criterion => [0.0, criterion.figure(self)],
         }
     }
 
     /// Its rank, such as `#1`, with the criterion unless that is throughput.
-    pub(in crate::report) fn place(&self) -> Option<String> {
-        let by = match self.ranked_by() {
-            By::Throughput => "",
-            By::P99 => " by p99",
-            By::Lost => " by operations not done",
+    pub(in crate::report) fn rank_label(&self) -> Option<String> {
+        let suffix = match self.ranked_by() {
+            RankCriterion::Throughput => "",
+            RankCriterion::P99 => " by p99",
+            RankCriterion::Lost => " by operations not done",
         };
-        self.rank.map(|rank| format!("#{rank}{by}"))
+        self.rank.map(|rank| format!("#{rank}{suffix}"))
     }
 
     /// The share of operations that an open loop did not complete, if it is ranked by that.
     pub(in crate::report) fn lost_share(&self) -> Option<f64> {
-        (self.ranked_by() == By::Lost).then(|| By::Lost.figure(self))
+        (self.ranked_by() == RankCriterion::Lost).then(|| RankCriterion::Lost.figure(self))
     }
 
     /// Whether it is better than another group by more than the noise explains.
     pub(in crate::report) fn is_ahead_of(&self, other: &Self) -> bool {
-        let by = other.ranked_by();
+        let criterion = other.ranked_by();
         if order(self, other) != Ordering::Less {
             return false;
         }
-        let of = |run: &Run| by.of(run);
-        match by {
-            By::Throughput if !self.counts_differ(other) => {
-                other.is_lower_than(self, of, f64::INFINITY)
+        let value_of = |run: &Run| criterion.of(run);
+        match criterion {
+            RankCriterion::Throughput if !self.counts_differ(other) => {
+                other.is_lower_than(self, value_of, f64::INFINITY)
             }
-            By::Throughput => other.is_lower_than(self, of, by.scatter()),
-            By::P99 | By::Lost => self.is_lower_than(other, of, by.scatter()),
+            RankCriterion::Throughput => other.is_lower_than(self, value_of, criterion.scatter()),
+            RankCriterion::P99 | RankCriterion::Lost => {
+                self.is_lower_than(other, value_of, criterion.scatter())
+            }
         }
     }
 
@@ -111,11 +116,11 @@ impl Group<'_> {
     pub(in crate::report) fn is_lower_than(
         &self,
         other: &Self,
-        of: impl Fn(&Run) -> f64,
+        select: impl Fn(&Run) -> f64,
         scatter: f64,
     ) -> bool {
-        let (ours, theirs) = (self.samples(&of), other.samples(&of));
-        let is_large = other.median(&of) > scatter * self.median(&of);
+        let (ours, theirs) = (self.samples(&select), other.samples(&select));
+        let is_large = other.median(&select) > scatter * self.median(&select);
         // Repetitions show the actual noise, which may be larger than the usual scatter.
         if is_large && ours.iter().all(|low| theirs.iter().all(|high| low < high)) {
             return true;
@@ -123,7 +128,7 @@ impl Group<'_> {
         // Bonferroni's correction: the confidence holds for the whole ranking.
         let alpha = (1.0 - CONFIDENCE) / self.tests.max(other.tests) as f64;
         let rounds = |group: &Self| -> Vec<u32> {
-            let measured = group.runs.iter().filter(|run| !of(run).is_nan());
+            let measured = group.runs.iter().filter(|run| !select(run).is_nan());
             measured.map(|run| run.repetition).collect()
         };
         let ratio = match ours.len().min(theirs.len()) {
@@ -160,30 +165,32 @@ fn lost(run: &Run) -> f64 {
 /// Ranks all groups. "Not resolved" is not transitive, so each rank goes to the groups that none of
 /// the remaining ones is ahead of.
 pub(super) fn rank(groups: &mut [Group<'_>]) {
-    let may = |group: &Group<'_>| {
+    let is_rankable = |group: &Group<'_>| {
         let run = group.first();
         let is_result = group.is_valid() && group.is_safe() && !group.ignores_reads;
         is_result && !run.is_baseline() && run.share.is_none()
     };
-    let mut left: Vec<_> = (0..groups.len()).filter(|at| may(&groups[*at])).collect();
-    while let Some(first) = left.first().copied() {
-        let is_same_work = |at: &usize| groups[*at].cohort() == groups[first].cohort();
-        let (mut same, others): (Vec<_>, Vec<_>) = left.into_iter().partition(is_same_work);
-        left = others;
+    let mut unranked: Vec<_> = (0..groups.len())
+        .filter(|index| is_rankable(&groups[*index]))
+        .collect();
+    while let Some(first) = unranked.first().copied() {
+        let is_same_work = |index: &usize| groups[*index].cohort() == groups[first].cohort();
+        let (mut same, others): (Vec<_>, Vec<_>) = unranked.into_iter().partition(is_same_work);
+        unranked = others;
         let pairs = same.len() * (same.len() - 1) / 2;
-        for at in &same {
-            groups[*at].tests = pairs.max(1);
+        for index in &same {
+            groups[*index].tests = pairs.max(1);
         }
         let mut rank = 1;
         // This ends because no group is ahead of the one with the best median.
         while !same.is_empty() {
-            let is_beaten = |at: &usize| {
+            let is_beaten = |index: &usize| {
                 same.iter()
-                    .any(|rival| groups[*rival].is_ahead_of(&groups[*at]))
+                    .any(|rival| groups[*rival].is_ahead_of(&groups[*index]))
             };
             let (beaten, unbeaten): (Vec<_>, Vec<_>) = same.iter().copied().partition(is_beaten);
-            for at in &unbeaten {
-                groups[*at].rank = Some(rank);
+            for index in &unbeaten {
+                groups[*index].rank = Some(rank);
             }
             rank += unbeaten.len();
             same = beaten;

@@ -18,7 +18,7 @@ fn report_of(runs: impl Iterator<Item = Run>) -> Report {
 /// Both algorithms reach the requested rate.
 #[test]
 fn an_open_loop_is_ranked_by_latency() {
-    let with = |algorithm: &str, throughput_ops, p99| {
+    let report_with = |algorithm: &str, throughput_ops, p99| {
         let mut run = Run {
             algorithm: algorithm.into(),
             mode: Loop::Open,
@@ -29,16 +29,19 @@ fn an_open_loop_is_ranked_by_latency() {
         run.latency_us.p99 = p99;
         run
     };
-    let runs = [with("paxos", 2_000.1, 20_000), with("raft", 2_000.0, 2_000)];
+    let runs = [
+        report_with("paxos", 2_000.1, 20_000),
+        report_with("raft", 2_000.0, 2_000),
+    ];
     let report = report_of(runs.into_iter());
-    let ranks: Vec<_> = groups(&report).iter().map(Group::place).collect();
-    let expected = ["#2 by p99", "#1 by p99"].map(|place| Some(place.to_owned()));
+    let ranks: Vec<_> = groups(&report).iter().map(Group::rank_label).collect();
+    let expected = ["#2 by p99", "#1 by p99"].map(|rank| Some(rank.to_owned()));
     assert_eq!(ranks, expected);
 }
 
 #[test]
 fn failures_in_few_repetitions_are_shown() {
-    let with = |timeouts: [u64; 5]| {
+    let report_with = |timeouts: [u64; 5]| {
         let runs = (0..).zip(timeouts).map(|(repetition, timeouts)| Run {
             repetition,
             timeouts,
@@ -46,13 +49,17 @@ fn failures_in_few_repetitions_are_shown() {
         });
         report_of(runs)
     };
-    let few = with([0, 0, 0, 64, 512]);
-    for text in [few.to_text(), few.plain_html()] {
+    let few_timeouts = report_with([0, 0, 0, 64, 512]);
+    for text in [few_timeouts.to_text(), few_timeouts.plain_html()] {
         assert!(text.contains("up to 512"), "{text}");
     }
-    assert!(few.to_text().contains("up to 512 timed out"));
-    assert!(with([0, 0, 7, 64, 512]).to_text().contains(" 7 timed out"));
-    assert!(!with([0; 5]).to_text().contains("timed out"));
+    assert!(few_timeouts.to_text().contains("up to 512 timed out"));
+    assert!(
+        report_with([0, 0, 7, 64, 512])
+            .to_text()
+            .contains(" 7 timed out")
+    );
+    assert!(!report_with([0; 5]).to_text().contains("timed out"));
 }
 
 /// A group of runs with these throughputs.
@@ -173,7 +180,7 @@ fn interval_shows_its_run_count_and_is_a_plain_range_for_few_runs() {
 
 #[test]
 fn open_loop_with_failures_is_ranked_by_its_completed_share() {
-    let with = |algorithm: &str, timeouts, p99| {
+    let run_with = |algorithm: &str, timeouts, p99| {
         let mut run = Run {
             algorithm: algorithm.into(),
             mode: Loop::Open,
@@ -188,14 +195,17 @@ fn open_loop_with_failures_is_ranked_by_its_completed_share() {
         run
     };
     let runs = [
-        with("paxos", 5_000, 2_000),
-        with("raft", 500, 9_000),
-        with("multipaxos", 0, 9_000),
+        run_with("paxos", 5_000, 2_000),
+        run_with("raft", 500, 9_000),
+        run_with("multipaxos", 0, 9_000),
     ];
     let report = report_of(runs.into_iter());
-    let places: Vec<_> = groups(&report).iter().filter_map(Group::place).collect();
+    let ranks: Vec<_> = groups(&report)
+        .iter()
+        .filter_map(Group::rank_label)
+        .collect();
     assert_eq!(
-        places,
+        ranks,
         [
             "#3 by operations not done",
             "#2 by operations not done",
@@ -207,16 +217,16 @@ fn open_loop_with_failures_is_ranked_by_its_completed_share() {
 /// Two- and three-phase commit only write.
 #[test]
 fn loads_with_different_read_ratios_are_distinct() {
-    let with = |algorithm: &str, read_ratio| Run {
+    let run_with = |algorithm: &str, read_ratio| Run {
         algorithm: algorithm.into(),
         read_ratio,
         ..run()
     };
-    let mixed = report_of([with("raft", 0.29), with("twophase", 0.0)].into_iter());
+    let mixed = report_of([run_with("raft", 0.29), run_with("twophase", 0.0)].into_iter());
     let text = mixed.to_text();
     assert!(text.contains("B, 29 % reads"), "{text}");
     assert!(!mixed.plain_html().contains("All under the same load"));
-    let same = report_of([with("raft", 0.9), with("paxos", 0.9)].into_iter());
+    let same = report_of([run_with("raft", 0.9), run_with("paxos", 0.9)].into_iter());
     let page = same.plain_html();
     assert!(page.contains("All under the same load") && page.contains("90 % reads"));
 }

@@ -1,13 +1,13 @@
 //! The first table of a report, and the table of the clients' locations.
 
-use super::grid::{Grid, bar, named, text};
+use super::grid::{Grid, bar, row_label, text};
 use crate::report::{
     conditions,
     group::{Family, Group, brackets, cohorts, sorted},
     model::Run,
     number::{decimals, micros},
     sites, summary,
-    table::{load, place, place_of, setting},
+    table::{load, placement_of, rank_cell, setting},
 };
 use maud::{Markup, html};
 
@@ -72,7 +72,7 @@ fn shared_load(groups: &[Group<'_>]) -> Option<String> {
 /// A run's setting, without the load if that is stated once for all rows.
 pub(in crate::report) fn own_setting(groups: &[Group<'_>], run: &Run) -> String {
     match shared_load(groups) {
-        Some(_) => place_of(run),
+        Some(_) => placement_of(run),
         None => setting(run),
     }
 }
@@ -113,7 +113,8 @@ pub(super) fn comparison(groups: &[Group<'_>]) -> Markup {
         for group in cohort {
             let run = group.first();
             let is_bad = !group.is_valid() || group.livelocks() > 0;
-            let mut cells = vec![html! { span class=[is_bad.then_some("bad")] { (place(group)) } }];
+            let mut cells =
+                vec![html! { span class=[is_bad.then_some("bad")] { (rank_cell(group)) } }];
             if group.is_safe() {
                 let throughput = group.throughput();
                 let (median, range) =
@@ -128,7 +129,7 @@ pub(super) fn comparison(groups: &[Group<'_>]) -> Markup {
                 cells.push(text("no figures: a safety property was broken"));
             }
             grid.heading(&heading(groups, group));
-            grid.row(&named(run, &run.title()), group.is_valid(), &cells);
+            grid.row(&row_label(run, &run.title()), group.is_valid(), &cells);
         }
     }
     html! {
@@ -168,9 +169,9 @@ pub(super) fn sites(groups: &[Group<'_>]) -> Option<Markup> {
             }
         };
         let cells: Vec<_> = columns.iter().map(cell).collect();
-        let name = crate::report::table::called(groups, run);
+        let name = crate::report::table::distinct_title(groups, run);
         grid.heading(&format!("Clients in {}", conditions::printable(&row.name)));
-        grid.row(&named(run, &name), group.is_valid(), &cells);
+        grid.row(&row_label(run, &name), group.is_valid(), &cells);
     }
     let has_model = columns
         .iter()

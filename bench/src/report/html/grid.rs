@@ -4,7 +4,7 @@ use crate::report::{chart::Style, model::Run};
 use maud::{Markup, html};
 
 /// A table with more columns than this gets a smaller font.
-const ROOMY: usize = 12;
+const MAX_WIDE_COLUMNS: usize = 12;
 
 /// A table of figures. The first column names the row.
 pub(super) struct Grid {
@@ -64,7 +64,7 @@ impl Grid {
 
     pub(super) fn finish(&self) -> Markup {
         html! {
-            table class=(if self.columns.len() > ROOMY { "figures dense" } else { "figures" }) aria-label=(self.name) {
+            table class=(if self.columns.len() > MAX_WIDE_COLUMNS { "figures dense" } else { "figures" }) aria-label=(self.name) {
                 thead { tr { @for (at, column) in self.columns.iter().enumerate() {
                     th class=[(at <= self.text_columns).then_some("text")] scope="col" { (column) }
                 } } }
@@ -85,7 +85,7 @@ pub(super) fn text(text: impl AsRef<str>) -> Markup {
 }
 
 /// The name of a row, after a dot in the colour of its algorithm.
-pub(super) fn named(run: &Run, name: &str) -> Markup {
+pub(super) fn row_label(run: &Run, name: &str) -> Markup {
     html! { i.swatch style={ "background: " (Style::of(&run.algorithm).colour()) } {} (breakable(name)) }
 }
 

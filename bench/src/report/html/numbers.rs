@@ -19,8 +19,9 @@ fn in_text(text: &str) -> String {
     for word in words {
         let is_thousands = word.bytes().take_while(u8::is_ascii_digit).count() == 3;
         let is_unit = UNITS.contains(&word.trim_end_matches(['.', ',', ';', ':', ')', '*']));
-        let continues = (is_thousands || is_unit) && joined.ends_with(|c: char| c.is_ascii_digit());
-        joined.push(if continues { '\u{a0}' } else { ' ' });
+        let is_continuation =
+            (is_thousands || is_unit) && joined.ends_with(|c: char| c.is_ascii_digit());
+        joined.push(if is_continuation { '\u{a0}' } else { ' ' });
         joined.push_str(word);
     }
     joined

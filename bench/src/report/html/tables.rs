@@ -3,7 +3,7 @@
 use super::{
     Part,
     comparison::heading,
-    grid::{Grid, named, text},
+    grid::{Grid, row_label, text},
     part,
 };
 use crate::report::{
@@ -12,9 +12,9 @@ use crate::report::{
     model::{Latency, Stages},
     number::{decimals, grouped, micros},
     outages,
-    search::Found,
+    search::SearchResult,
     summary,
-    table::called,
+    table::distinct_title,
 };
 use maud::{Markup, html};
 
@@ -41,7 +41,7 @@ fn per_group<const N: usize>(
         let run = group.first();
         grid.heading(&heading(groups, group));
         grid.row(
-            &named(run, &run.title()),
+            &row_label(run, &run.title()),
             group.is_valid(),
             &cells(group).map(text),
         );
@@ -52,8 +52,8 @@ fn per_group<const N: usize>(
 fn percentiles(groups: &[Group<'_>]) -> Markup {
     let columns = ["p50", "p90", "p99", "p99.9", "max", "service p50"];
     let table = per_group(groups, "Latency of all operations", columns, |group| {
-        let time = |share, of: fn(&Latency) -> u64| {
-            group.percentile(share, |run| Some(run.latency_us), of)
+        let time = |share, select: fn(&Latency) -> u64| {
+            group.percentile(share, |run| Some(run.latency_us), select)
         };
         [
             time(0.5, |latency| latency.p50),
@@ -87,7 +87,8 @@ fn costs(groups: &[Group<'_>]) -> Markup {
         "largest node",
     ];
     let table = per_group(groups, "Cost of one operation", columns, |group| {
-        let stage = |of: fn(&Stages) -> f64| micros(group.median(|run| figure(&run.stages_us, of)));
+        let stage =
+            |select: fn(&Stages) -> f64| micros(group.median(|run| figure(&run.stages_us, select)));
         let memory = group.median(|run| figure(&run.rss_bytes_max, |bytes| *bytes as f64));
         [
             decimals(group.cost(|cost| cost.messages), 2),
@@ -119,7 +120,7 @@ fn floors(groups: &[Group<'_>]) -> Option<Markup> {
         .filter_map(|run| Some((*run, run.floor.as_ref()?)))
         .collect();
     (!rows.is_empty()).then(|| html! {
-        ul { @for (run, floor) in rows { li { (called(groups, run)) ": " (floor.to_string()) } } }
+        ul { @for (run, floor) in rows { li { (distinct_title(groups, run)) ": " (floor.to_string()) } } }
     })
 }
 
@@ -157,14 +158,18 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
                 measured.and_then(|fault| Some(fault.recovery?.resolution_ms))
             ));
             let cells: Vec<_> = cells.into_iter().map(text).collect();
-            grid.row(&named(run, &called(groups, run)), run.verdict.valid, &cells);
+            grid.row(
+                &row_label(run, &distinct_title(groups, run)),
+                run.verdict.valid,
+                &cells,
+            );
         }
     }
     let mut medians = Grid::new("Outages", outages::COLUMNS, 2);
     for (group, row) in outages::rows(groups) {
         let cells: Vec<_> = row[1..].iter().cloned().map(text).collect();
         medians.row(
-            &named(group.first(), &row[0]),
+            &row_label(group.first(), &row[0]),
             group.first().verdict.valid,
             &cells,
         );
@@ -182,7 +187,7 @@ fn faults(groups: &[Group<'_>]) -> Option<Markup> {
 }
 
 /// Results of the searches, the highest rate first.
-pub(super) fn searches(found: &[Found<'_>]) -> Part {
+pub(super) fn searches(found: &[SearchResult<'_>]) -> Part {
     let Some(first) = found.first() else {
         return part("", None);
     };
@@ -208,7 +213,7 @@ pub(super) fn searches(found: &[Found<'_>]) -> Part {
     let steps = found.iter().flat_map(|found| &found.searches);
     let content = html! {
         (grid.finish())
-        ul { @for found in found { @if let Some(ending) = found.ending() {
+        ul { @for found in found { @if let Some(ending) = found.stop_reason() {
             li { (found.algorithm) ": " (ending) }
         } } }
         details {
@@ -239,7 +244,7 @@ fn omissions(groups: &[Group<'_>]) -> Option<Markup> {
     let columns = ["counted from", "p50", "p90", "p99", "p99.9"];
     let mut grid = Grid::new("Response and service time", columns, 0);
     for (group, gaps, _) in &rows {
-        grid.heading(&called(groups, group.first()));
+        grid.heading(&distinct_title(groups, group.first()));
         grid.row(
             &text("the intended start"),
             true,

@@ -1,6 +1,6 @@
 //! How the load of a run was generated.
 
-use crate::report::number::{counted, percent};
+use crate::report::number::{count_with_noun, percent};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ impl Load {
             participants,
             site_keys,
         } = self;
-        let participants = participants.map(|count| counted(count.into(), "participant"));
+        let participants = participants.map(|count| count_with_noun(count.into(), "participant"));
         let site_keys = site_keys.map(|share| format!("{} site keys", percent(share)));
         participants.into_iter().chain(site_keys).collect()
     }

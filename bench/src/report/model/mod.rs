@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn fields_added_later_do_not_stop_a_reader() {
-        let more = SAMPLE.replacen("\"schema\"", "\"later\": 1, \"schema\"", 1);
-        assert!(serde_json::from_str::<Report>(&more).is_ok());
+        let with_unknown_field = SAMPLE.replacen("\"schema\"", "\"later\": 1, \"schema\"", 1);
+        assert!(serde_json::from_str::<Report>(&with_unknown_field).is_ok());
     }
 }

@@ -8,7 +8,7 @@ use crate::report::{
     conditions::{phrase, printable},
     group::{Family, Group, groups},
     model::{Report, Run, Setting},
-    number::{counted, listed, percent, short_time},
+    number::{count_with_noun, listed, percent, short_time},
 };
 
 /// Explains the notation of the answers.
@@ -126,7 +126,11 @@ impl<'g, 'a> Results<'g, 'a> {
     fn contention(&self) -> Draft {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest));
         let livelocked = self.rows_with(|group| is_usable(group) && group.livelocks() > 0);
-        let lacks_backoff = |run: &&Run| run.options.get("backoff").is_some_and(|it| it == "none");
+        let lacks_backoff = |run: &&Run| {
+            run.options
+                .get("backoff")
+                .is_some_and(|policy| policy == "none")
+        };
         let livelocks = match livelocked.iter().all(lacks_backoff) {
             true if livelocked.is_empty() => None,
             true => Some("Livelock only without back-off.".to_owned()),
@@ -168,7 +172,7 @@ impl<'g, 'a> Results<'g, 'a> {
             .min();
         let outage = format!(
             "Write outage, median of {}",
-            counted(fewest.unwrap_or(0) as f64, "kill")
+            count_with_noun(fewest.unwrap_or(0) as f64, "kill")
         );
         let in_doubt = format!(
             "Locks in doubt, with a restart after {}",
@@ -223,7 +227,7 @@ impl<'g, 'a> Results<'g, 'a> {
             "Throughput of {} relative to {}, on {}: {}.",
             phrase(self.axis, self.highest),
             self.lowest,
-            counted(hosts.max(1) as f64, "machine"),
+            count_with_noun(hosts.max(1) as f64, "machine"),
             shares.join(", ")
         );
         (
@@ -365,14 +369,15 @@ impl<'g, 'a> Results<'g, 'a> {
     fn columns(&self, specs: &[ColumnSpec]) -> Vec<Column> {
         // Columns with the same unit share the scale of their bars. All other figures are times.
         let unit = |measure| {
-            [Measure::Goodput, Measure::Retries, Measure::Fairness].map(|it| it == measure)
+            [Measure::Goodput, Measure::Retries, Measure::Fairness]
+                .map(|candidate| candidate == measure)
         };
-        let column = |(title, measure, at): &ColumnSpec| {
-            let alike = specs.iter().filter(|spec| unit(spec.1) == unit(*measure));
-            let values = alike.flat_map(|(_, measure, at)| {
+        let column = |(title, measure, axis_value): &ColumnSpec| {
+            let same_unit = specs.iter().filter(|spec| unit(spec.1) == unit(*measure));
+            let values = same_unit.flat_map(|(_, measure, axis_value)| {
                 self.rows
                     .iter()
-                    .filter_map(|row| measure.of(self.at(row, *at)?))
+                    .filter_map(|row| measure.of(self.at(row, *axis_value)?))
             });
             let scale = values
                 .filter(|value| value.is_finite())
@@ -380,7 +385,7 @@ impl<'g, 'a> Results<'g, 'a> {
             let cells = self
                 .rows
                 .iter()
-                .map(|row| Cell::new(self.at(row, *at), *measure, scale));
+                .map(|row| Cell::new(self.at(row, *axis_value), *measure, scale));
             Column {
                 title: title.clone(),
                 cells: cells.collect(),

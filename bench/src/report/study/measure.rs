@@ -35,13 +35,13 @@ impl Measure {
     /// One value for the run, or one for each of its faults.
     pub(super) fn samples(self, run: &Run) -> Vec<f64> {
         let p50 = |latency: Option<Latency>| latency.map(|latency| latency.p50 as f64);
-        let over_sites = |of: fn(&Site) -> Option<Latency>| {
-            let sum: Option<f64> = run.sites.iter().map(|site| p50(of(site))).sum();
+        let over_sites = |select: fn(&Site) -> Option<Latency>| {
+            let sum: Option<f64> = run.sites.iter().map(|site| p50(select(site))).sum();
             Some(sum? / run.sites.len() as f64)
         };
-        let per_fault = |of: fn(&FaultReport) -> Option<Option<f64>>| {
+        let per_fault = |select: fn(&FaultReport) -> Option<Option<f64>>| {
             let injected = run.faults.iter().filter(|fault| !fault.skipped);
-            let times = injected.filter_map(of);
+            let times = injected.filter_map(select);
             times
                 .map(|ms| ms.map_or(f64::INFINITY, |ms| ms * 1e3))
                 .collect()
@@ -61,7 +61,12 @@ impl Measure {
             // A kill that left nothing in doubt says nothing about blocking.
             Self::InDoubt => {
                 return per_fault(|fault| {
-                    Some(fault.in_doubt.filter(|it| it.transactions > 0)?.ms)
+                    Some(
+                        fault
+                            .in_doubt
+                            .filter(|in_doubt| in_doubt.transactions > 0)?
+                            .ms,
+                    )
                 });
             }
         };
@@ -80,12 +85,12 @@ impl Measure {
 
     /// Whether `a` is better than `b` by more than the noise explains.
     pub(super) fn is_better(self, a: &Group<'_>, b: &Group<'_>) -> bool {
-        let of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
+        let median_of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
         match self {
             Self::Goodput => a.is_ahead_of(b),
-            Self::WriteOutage | Self::InDoubt => a.is_lower_than(b, of, OUTAGE_SCATTER),
+            Self::WriteOutage | Self::InDoubt => a.is_lower_than(b, median_of, OUTAGE_SCATTER),
             // In a closed loop, latency scatters as throughput does.
-            _ => a.is_lower_than(b, of, THROUGHPUT_SCATTER),
+            _ => a.is_lower_than(b, median_of, THROUGHPUT_SCATTER),
         }
     }
 

@@ -54,9 +54,9 @@ fn latency_is_answered_in_latencies_for_all_five_in_any_order() {
         ("twophase", 1_500),
         ("threephase:mode=quorum", 2_500),
     ]
-    .map(|(name, us)| {
+    .map(|(name, microseconds)| {
         run(name, |run| {
-            (run.writes_us, run.writes_only) = (latency(us), name.contains("phase"))
+            (run.writes_us, run.writes_only) = (latency(microseconds), name.contains("phase"))
         })
     });
     let expected = "Median write: raft 1.00 ms ≈ multipaxos 1.05 ms < paxos 2.00 ms; \
@@ -126,21 +126,21 @@ fn failover_counts_endless_outages_and_ignores_kills_that_left_nothing_in_doubt(
 
 #[test]
 fn a_livelock_is_blamed_on_missing_backoff_only_if_backoff_prevented_it() {
-    let with = |other_livelocks| {
+    let report_with = |other_livelocks| {
         let runs = [
             run("paxos", |run| run.livelocked = other_livelocks),
             run("paxos:backoff=none", |run| run.livelocked = true),
         ];
         answer(Topic::Contention, runs)
     };
-    assert!(with(false).ends_with("Livelock only without back-off."));
-    assert!(with(true).ends_with("Livelock: paxos and paxos:backoff=none."));
+    assert!(report_with(false).ends_with("Livelock only without back-off."));
+    assert!(report_with(true).ends_with("Livelock: paxos and paxos:backoff=none."));
 }
 
 #[test]
 fn regions_count_equally_and_the_answer_names_the_leaders_region() {
-    let site = |us| Site {
-        writes_us: latency(us),
+    let site = |microseconds| Site {
+        writes_us: latency(microseconds),
         ..Site::default()
     };
     let raft = run("raft", |run| {

@@ -4,7 +4,7 @@
 use super::{Figure, Panel, Series, Sweep};
 use crate::{
     report::{
-        chart::{Axis, SIZE, Style, alone, svg},
+        chart::{Axis, SIZE, Style, standalone_svg, svg},
         conditions::phrase,
         model::Setting,
         number::grouped,
@@ -154,7 +154,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
                             (figure.text(point.median))
                         }
                         line x1=(x) x2=(x) y1=(pixel(point.range.0).1) y2=(pixel(point.range.1).1) {}
-                        (mark(series.style, point, x.into(), y.into()))
+                        (point_marker(series.style, point, x.into(), y.into()))
                     }
                 }
             }
@@ -162,7 +162,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     })
 }
 
-fn mark(style: Style, point: &Point, x: f64, y: f64) -> Markup {
+fn point_marker(style: Style, point: &Point, x: f64, y: f64) -> Markup {
     html! {
         @if point.is_livelocked {
             path d={ "M" (x) " " (y) "m-6 -6l12 12m0 -12l-12 12" } stroke-width="3" {}
@@ -181,5 +181,5 @@ pub(in crate::report) fn file(sweep: &Sweep<'_>, figures: &[Figure]) -> Option<S
         Some(charts.flatten().collect::<Vec<_>>()).filter(|row| !row.is_empty())
     };
     let rows: Vec<_> = sweep.panels.iter().filter_map(row).collect();
-    (!rows.is_empty()).then(|| alone(&rows, &sweep.key, Some(&sweep.note())))
+    (!rows.is_empty()).then(|| standalone_svg(&rows, &sweep.key, Some(&sweep.note())))
 }

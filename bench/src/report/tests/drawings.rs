@@ -54,13 +54,13 @@ fn an_outage_is_seen_beside_fast_baselines() {
     assert_eq!(span(&report, "#969696"), 0);
 }
 
-/// Such a run results from `cluster --duration 1`.
+/// `cluster --duration 1` produces such a run.
 #[test]
 fn a_run_of_one_second_is_a_dot_in_the_timeline() {
     let run = sample().runs.remove(0);
     let dots = |run: &Run| {
-        let drawn = chart::throughput(&[(chart::Style::default(), run)]).expect("it has a second");
-        drawn.matches("<circle").count()
+        let svg = chart::throughput(&[(chart::Style::default(), run)]).expect("it has a second");
+        svg.matches("<circle").count()
     };
     assert_eq!((run.timeline.len(), dots(&run)), (1, 1));
     let mut longer = run.clone();
@@ -71,7 +71,7 @@ fn a_run_of_one_second_is_a_dot_in_the_timeline() {
     assert_eq!(dots(&longer), 0, "a line is enough");
 }
 
-/// As `cluster --clients 1,8,64` measures them.
+/// `cluster --clients 1,8,64` produces such loads.
 #[test]
 fn loads_with_different_numbers_of_clients_are_one_curve() {
     let mut report = report();
@@ -90,7 +90,7 @@ fn loads_with_different_numbers_of_clients_are_one_curve() {
         lines.filter(|points| points.len() == 3).count()
     };
     assert_eq!(curves(&report), 1);
-    // As `peers` measures them too.
+    // `peers` also varies the payload.
     report.runs[2].payload = 65_536;
     assert_eq!(curves(&report), 0, "other values are another curve");
 }
@@ -169,8 +169,8 @@ fn response_times_have_labels_in_every_range() {
         ),
     ] {
         let points = vec![(1_000.0, fast, slow)];
-        let drawn = chart::load(&[(chart::Style::default(), points)]).expect("it has a point");
-        let texts = drawn
+        let svg = chart::load(&[(chart::Style::default(), points)]).expect("it has a point");
+        let texts = svg
             .split("</text>")
             .filter_map(|text| text.rsplit('>').next());
         let times: Vec<_> = texts
@@ -213,8 +213,8 @@ fn an_algorithm_has_one_hue_and_each_of_its_loads_a_line_of_its_own() {
         })
         .collect();
     assert_eq!(entries.len(), 2 * names.len(), "{entries:?}");
-    for (at, (style, name)) in entries.iter().enumerate() {
-        for (other, its_name) in &entries[..at] {
+    for (index, (style, name)) in entries.iter().enumerate() {
+        for (other, its_name) in &entries[..index] {
             assert_ne!(style, other, "{name}, {its_name}");
             let hue = |style: &str| Some(style.split("rgb(").nth(1)?.split(')').next()?.to_owned());
             assert_eq!(name == its_name, hue(style) == hue(other), "{entries:?}");

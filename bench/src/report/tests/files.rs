@@ -12,9 +12,9 @@ fn a_directory_is_written_and_read_back() {
     let csv = fs::read_to_string(dir.join("runs/000-raft-0.timeline.csv")).unwrap();
     assert_eq!(csv.lines().nth(1), Some("0,10000,5003,20015,31007"));
     fs::remove_file(dir.join("report.html")).unwrap();
-    for given in [&dir, &dir.join("report.json")] {
-        Report::rebuild(given).unwrap();
-        fs::remove_file(Report::page(given)).unwrap();
+    for path in [&dir, &dir.join("report.json")] {
+        Report::rebuild(path).unwrap();
+        fs::remove_file(Report::page(path)).unwrap();
     }
     let other = report
         .to_json()
@@ -39,9 +39,9 @@ fn all_runs_are_a_table_for_other_programs() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let dir = temporary.path().join("table");
     let mut report = report();
-    let late = &mut report.runs[2];
-    (late.throughput_ops, late.operations) = (f64::NAN, 0);
-    late.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
+    let starved = &mut report.runs[2];
+    (starved.throughput_ops, starved.operations) = (f64::NAN, 0);
+    starved.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
     report.write(&dir).unwrap();
     let text = fs::read_to_string(dir.join("runs.csv")).unwrap();
     let lines = text.lines().map(|line| line.split(',').collect());
@@ -88,12 +88,12 @@ fn a_report_under_another_name_has_a_page_of_its_own() {
     let dir = temporary.path().join("page");
     report().write(&dir).unwrap();
     let page = |name: &str| fs::read(dir.join(name)).unwrap();
-    let usual = page("report.html");
+    let default_page = page("report.html");
     let before = dir.join("before.json");
     fs::write(&before, sample().to_json()).unwrap();
     Report::rebuild(&before).unwrap();
-    assert!(page("report.html") == usual);
-    assert!(page("before.html") != usual);
+    assert!(page("report.html") == default_page);
+    assert!(page("before.html") != default_page);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_line_that_was_edited_wrongly_is_named() {
     let report = report().to_json();
     let line = |text: &str| report.lines().position(|line| line.contains(text)).unwrap() + 1;
     let nodes = "\"nodes\": 3,";
-    for (edited, says) in [
+    for (edited, expected) in [
         (
             format!("{nodes}\n{nodes}"),
             format!("duplicate field `nodes` at line {}", line(nodes) + 1),
@@ -118,7 +118,7 @@ fn a_line_that_was_edited_wrongly_is_named() {
             panic!("it is no report");
         };
         let error = source.to_string();
-        assert!(error.contains(&says), "{error}");
+        assert!(error.contains(&expected), "{error}");
     }
 }
 
@@ -128,8 +128,8 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
     let dir = temporary.path().join("again");
     let mut report = report();
     report.write(&dir).unwrap();
-    let own = ["2026-12-24.json", "000-notes.json"];
-    for name in own {
+    let user_files = ["2026-12-24.json", "000-notes.json"];
+    for name in user_files {
         fs::write(dir.join("runs").join(name), "mine").unwrap();
     }
     report.runs.truncate(1);
@@ -138,7 +138,7 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
     let files = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let files: SortedSet<String> = files.collect();
     let ours = ["000-raft-0.json", "000-raft-0.timeline.csv"];
-    let expected = own.into_iter().chain(ours).map(str::to_owned);
+    let expected = user_files.into_iter().chain(ours).map(str::to_owned);
     assert_eq!(files, expected.collect());
 }
 

@@ -19,7 +19,7 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Fails for a write-protected file, which a rename could replace against its owner's wish.
 fn writable(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
-        Ok(there) if there.is_file() => File::options().write(true).open(path).map(drop),
+        Ok(metadata) if metadata.is_file() => File::options().write(true).open(path).map(drop),
         _ => Ok(()),
     }
 }
@@ -37,10 +37,10 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
         // Such as `/dev/stdout`.
         return fs::write(&target, bytes);
     }
-    let mut beside = target.clone().into_os_string();
-    beside.push(".new");
-    let beside = Path::new(&beside);
-    let new = match File::create(beside) {
+    let mut temp_path = target.clone().into_os_string();
+    temp_path.push(".new");
+    let temp_path = Path::new(&temp_path);
+    let new = match File::create(temp_path) {
         Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
             return write_in_place(&target, bytes);
         }
@@ -53,21 +53,24 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
             // Only root can change the owner, so ignore failures.
             let _ = fchown(&new, Some(before.uid()), Some(before.gid()));
         }
-        install_file(new, beside, &target, bytes)
+        install_file(new, temp_path, &target, bytes)
     })();
     match written {
         Err(error) if before.is_ok() && cannot_be_replaced(&error) => {
             // After a disk error, the temporary file may be the only complete copy.
             write_in_place(&target, bytes).map_err(|error| {
-                if !fs::read(beside).is_ok_and(|copy| copy == bytes) {
+                if !fs::read(temp_path).is_ok_and(|copy| copy == bytes) {
                     return error;
                 }
-                let beside = beside.display();
-                io::Error::new(error.kind(), format!("{error}; {beside} has the new text"))
+                let temp_path = temp_path.display();
+                io::Error::new(
+                    error.kind(),
+                    format!("{error}; {temp_path} has the new text"),
+                )
             })?;
-            fs::remove_file(beside)
+            fs::remove_file(temp_path)
         }
-        written => written.inspect_err(|_| drop(fs::remove_file(beside))),
+        written => written.inspect_err(|_| drop(fs::remove_file(temp_path))),
     }
 }
 
@@ -88,8 +91,8 @@ fn cannot_be_replaced(error: &io::Error) -> bool {
 pub fn write_in_place(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(file)?;
     let before = file.metadata()?.len();
-    let kept = usize::try_from(before).map_or(bytes.len(), |before| before.min(bytes.len()));
-    let (start, rest) = bytes.split_at(kept);
+    let overlap = usize::try_from(before).map_or(bytes.len(), |before| before.min(bytes.len()));
+    let (start, rest) = bytes.split_at(overlap);
     if !rest.is_empty() {
         // Append first: only this needs more space, and the old content stays intact until it
         // succeeds.

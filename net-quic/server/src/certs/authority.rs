@@ -29,8 +29,8 @@ use std::path::Path;
 /// unreadable, or a file cannot be written.
 pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
     let file = directory.join("ca.pem");
-    let named = || certificates_in(&file).map_or(0, |all| all.len());
-    let before = named();
+    let count_authorities = || certificates_in(&file).map_or(0, |all| all.len());
+    let before = count_authorities();
     let key = directory.join("ca.key").display().to_string();
     let authority = ClusterCa::replace(directory).map_err(|error| {
         let error = refused(error);
@@ -42,7 +42,7 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
             false => error,
         }
     })?;
-    let after = named();
+    let after = count_authorities();
     let is_resumed = after == before;
     let if_leaked = format!("If its key has leaked too, delete {key} and repeat this command");
     if is_resumed && has_renewed(&authority, directory) {
@@ -59,12 +59,12 @@ pub(super) fn replace(directory: &Path) -> anyhow::Result<u8> {
             "resuming with the new CA from an earlier `--replace ca`. {if_leaked}"
         );
     }
-    let (others, again) = match after {
+    let (others, renewal_note) = match after {
         0..=2 => ("the old CA", ""),
         _ => ("the earlier CAs", ", even if you have copied it before"),
     };
     crate::output::eshowln!(
-        "{} contains {others} and the new one. Copy it to all nodes and clients{again}. {READ_BY}. \
+        "{} contains {others} and the new one. Copy it to all nodes and clients{renewal_note}. {READ_BY}. \
          Once all have loaded it, run {}",
         file.display(),
         command(directory, "--renew")
@@ -80,8 +80,8 @@ fn has_renewed(authority: &ClusterCa, directory: &Path) -> bool {
     files.into_iter().flatten().any(|file| {
         // An unreadable file may belong to another program.
         let chain = certificates_in(&file).unwrap_or_default();
-        let own = chain.first().map(|der| der[..].into());
-        own.is_some_and(|own| authority.has_issued(&own))
+        let leaf = chain.first().map(|der| der[..].into());
+        leaf.is_some_and(|leaf| authority.has_issued(&leaf))
     })
 }
 
@@ -116,8 +116,8 @@ pub(super) fn drop_old(directory: &Path) -> anyhow::Result<u8> {
     });
     for (file, before) in with_keys.chain(without_keys) {
         let chain = certificates_in(file).map_err(refused)?;
-        let own = chain.first().map(|der| der[..].into());
-        if !own.is_some_and(|own| authority.has_issued(&own)) {
+        let leaf = chain.first().map(|der| der[..].into());
+        if !leaf.is_some_and(|leaf| authority.has_issued(&leaf)) {
             return Err(refusal(format!(
                 "the certificate in {} was issued by the old CA and would be rejected: first \
                  {before}{}, and copy the new certificates to their machines",

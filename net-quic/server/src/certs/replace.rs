@@ -33,7 +33,7 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
         key: directory.join(format!("{name}.key")),
         authority: directory.join("ca.pem"),
     };
-    let none = || {
+    let not_found = || {
         refusal(format!(
             "--replace {name}: {} has no certificate of a node, a client or an operator of that name",
             directory.display()
@@ -41,15 +41,15 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     };
     // A `.pem` file without a key may be something else, such as this command's CRL.
     if !files.certificate.exists() || !files.key.exists() {
-        return Err(none());
+        return Err(not_found());
     }
     let authority = ClusterCa::load(directory).map_err(refused)?;
     // Do not read the key: after an interruption it may not match the new certificate.
     let mut old = certificates_in(&files.certificate).map_err(refused)?;
-    let named = old.first().and_then(|der| Name::of(&der[..].into()).ok());
-    let role = named.map(|name| name.role);
+    let old_name = old.first().and_then(|der| Name::of(&der[..].into()).ok());
+    let role = old_name.map(|name| name.role);
     let role = role.filter(|role| *role != Role::Authority);
-    let role = role.ok_or_else(none)?;
+    let role = role.ok_or_else(not_found)?;
     // Also revoke earlier certificates for the same key, which stay valid until they expire.
     let earlier = directory.join(format!("{name}.old.pem"));
     if earlier.exists() || earlier.is_symlink() {
@@ -60,7 +60,7 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     old.retain(|der| Name::of(&der[..].into()).is_ok_and(|name| name.role == role));
     let list = directory.join("revoked.pem");
     let before = text_of(&list).map_err(refused)?;
-    let whose = match role {
+    let owner = match role {
         Role::Node(node) => format!("node {node}"),
         other => format!("the {other}"),
     };
@@ -74,7 +74,7 @@ pub(super) fn run(directory: &Path, name: &str, validity: Duration) -> anyhow::R
     crate::output::showln!("{role}  {}", files.certificate.display());
     crate::output::showln!("revoked  {}", list.display());
     crate::output::eshowln!(
-        "copy {name}.pem and {name}.key to {whose} first, and revoked.pem next to every ca.pem once they are in use. {READ_BY}"
+        "copy {name}.pem and {name}.key to {owner} first, and revoked.pem next to every ca.pem once they are in use. {READ_BY}"
     );
     Ok(DONE)
 }
@@ -131,7 +131,7 @@ fn revoke(authority: &ClusterCa, before: &str, old: &[Vec<u8>]) -> anyhow::Resul
     // Text appended after the last certificate is preserved.
     let end = end(CERTIFICATE);
     let (ours, others) = match before.rfind(&end) {
-        Some(at) => before.split_at(at + end.len()),
+        Some(offset) => before.split_at(offset + end.len()),
         None => ("", before),
     };
     let mut certificates = blocks(ours, CERTIFICATE)?;
@@ -139,9 +139,9 @@ fn revoke(authority: &ClusterCa, before: &str, old: &[Vec<u8>]) -> anyhow::Resul
     let is_authority =
         |der: &Vec<u8>| Name::of(&der[..].into()).is_ok_and(|name| name.role == Role::Authority);
     certificates.retain(|der| !is_authority(der));
-    for one in old {
-        if !certificates.contains(one) {
-            certificates.push(one.clone());
+    for certificate in old {
+        if !certificates.contains(certificate) {
+            certificates.push(certificate.clone());
         }
     }
     let ders: Vec<_> = certificates.iter().map(|der| der[..].into()).collect();
@@ -181,11 +181,11 @@ fn end(label: &str) -> String {
 fn pem(label: &str, der: &[u8]) -> String {
     let body = BASE64_STANDARD.encode(der);
     let mut text = begin(label) + "\n";
-    for (at, letter) in body.chars().enumerate() {
-        if at > 0 && at % 64 == 0 {
+    for (index, character) in body.chars().enumerate() {
+        if index > 0 && index % 64 == 0 {
             text.push('\n');
         }
-        text.push(letter);
+        text.push(character);
     }
     text + "\n" + &end(label) + "\n"
 }
@@ -200,33 +200,38 @@ mod tests {
     fn every_list_names_all_revoked_certificates_and_keeps_lists_from_elsewhere() {
         let authority = ClusterCa::generate(ClusterId(7)).expect("there is randomness");
         let issue = |node| authority.issue(Role::Node(NodeId(node)));
-        let [one, two, other] = [1, 2, 3].map(|node| issue(node).expect("there is randomness"));
-        let elsewhere = authority.revoke(&[&other.chain()[0]]).expect("a list");
+        let [node_1, node_2, other] =
+            [1, 2, 3].map(|node| issue(node).expect("there is randomness"));
+        let foreign_list = authority.revoke(&[&other.chain()[0]]).expect("a list");
         let ders = |identity: &Identity| vec![identity.chain()[0].to_vec()];
-        let first = revoke(&authority, &pem(LIST, &elsewhere), &ders(&one)).expect("a text");
-        let second = revoke(&authority, &first, &ders(&two)).expect("a text");
+        let first = revoke(&authority, &pem(LIST, &foreign_list), &ders(&node_1)).expect("a text");
+        let second = revoke(&authority, &first, &ders(&node_2)).expect("a text");
         let dir = tempfile::tempdir().expect("a temporary directory");
         let list = dir.path().join("revoked.pem");
         fs::write(&list, &second).expect("a temporary file");
         let read = other.clone().revoking_those_in(&list);
         let read = read.expect("nodes read it");
         assert_eq!(read.revoked().len(), 2);
-        assert_eq!(read.revoked()[1], elsewhere);
-        let named = blocks(&second, CERTIFICATE).expect("they are whole");
-        assert_eq!(named, [one.chain()[0].to_vec(), two.chain()[0].to_vec()]);
-
-        let spoilt = pem(CERTIFICATE, authority.certificate());
-        let text = revoke(&authority, &spoilt, &ders(&one)).expect("a text");
+        assert_eq!(read.revoked()[1], foreign_list);
+        let certificates = blocks(&second, CERTIFICATE).expect("they are whole");
         assert_eq!(
-            blocks(&text, CERTIFICATE).expect("they are whole"),
-            ders(&one)
+            certificates,
+            [node_1.chain()[0].to_vec(), node_2.chain()[0].to_vec()]
         );
 
-        // As after `cat elsewhere.pem revoked.pem`.
-        let text = pem(LIST, &elsewhere) + &revoke(&authority, "", &ders(&one)).expect("a text");
-        let text = revoke(&authority, &text, &ders(&two)).expect("a text");
+        let wrong_block = pem(CERTIFICATE, authority.certificate());
+        let text = revoke(&authority, &wrong_block, &ders(&node_1)).expect("a text");
+        assert_eq!(
+            blocks(&text, CERTIFICATE).expect("they are whole"),
+            ders(&node_1)
+        );
+
+        // Simulate `cat elsewhere.pem revoked.pem`.
+        let text =
+            pem(LIST, &foreign_list) + &revoke(&authority, "", &ders(&node_1)).expect("a text");
+        let text = revoke(&authority, &text, &ders(&node_2)).expect("a text");
         let list = &blocks(&text, LIST).expect("they are whole")[0];
-        for revoked in [&one, &two, &other] {
+        for revoked in [&node_1, &node_2, &other] {
             let number = number(&revoked.chain()[0]);
             assert!(list.windows(number.len()).any(|bytes| bytes == number));
         }
@@ -235,8 +240,8 @@ mod tests {
     /// A certificate's serial number, which follows its version field (v3).
     fn number(certificate: &[u8]) -> &[u8] {
         let version = [0xa0, 3, 2, 1, 2, 2];
-        let at = certificate.windows(6).position(|bytes| bytes == version);
-        let number = &certificate[at.expect("it has a version") + 6..];
+        let offset = certificate.windows(6).position(|bytes| bytes == version);
+        let number = &certificate[offset.expect("it has a version") + 6..];
         &number[1..][..usize::from(number[0])]
     }
 
@@ -247,8 +252,8 @@ mod tests {
         let directory = dir.path().to_owned();
         crate::certs::write(&directory, ClusterId(7), 1, Duration::from_secs(3600)).expect("files");
         let read = |name: &str| certificates_in(&directory.join(name)).expect("it is good");
-        let (own, authority) = (read("node-1.pem").remove(0), read("ca.pem").remove(0));
-        let chain = pem(CERTIFICATE, &own) + &pem(CERTIFICATE, &authority);
+        let (leaf, authority) = (read("node-1.pem").remove(0), read("ca.pem").remove(0));
+        let chain = pem(CERTIFICATE, &leaf) + &pem(CERTIFICATE, &authority);
         // Some tools write this label, and comments in a legacy encoding.
         let chain = chain.replace("CERTIFICATE", "X509 CERTIFICATE");
         let chain = [b"Schl\xfcssel\n", chain.as_bytes()].concat();
@@ -263,14 +268,14 @@ mod tests {
         let text = text_of(&directory.join("revoked.pem")).expect("it is good");
         assert_eq!(
             blocks(&text, CERTIFICATE).expect("they are whole"),
-            std::slice::from_ref(&own)
+            std::slice::from_ref(&leaf)
         );
         let list = &blocks(&text, LIST).expect("they are whole")[0];
         let is_revoked = |certificate: &[u8]| {
             let number = number(certificate);
             list.windows(number.len()).any(|bytes| bytes == number)
         };
-        assert!(is_revoked(&own) && is_revoked(&client) && !is_revoked(&authority));
+        assert!(is_revoked(&leaf) && is_revoked(&client) && !is_revoked(&authority));
     }
 
     #[test]
@@ -278,11 +283,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().to_owned();
         let (missing, link) = (directory.join("missing"), directory.join("revoked.pem"));
-        let none = text_of(&missing);
+        let missing_text = text_of(&missing);
         std::os::unix::fs::symlink(&missing, &link).expect("a link");
         // Neither a directory nor a dangling symlink can be read.
         let errors = [&directory, &link].map(|list| (list, text_of(list).expect_err("no list")));
-        assert_eq!(none.expect("it is really absent"), "");
+        assert_eq!(missing_text.expect("it is really absent"), "");
         for (list, error) in errors {
             assert!(
                 error.to_string().ends_with(&list.display().to_string()),

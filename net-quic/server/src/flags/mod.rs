@@ -175,9 +175,9 @@ pub fn parse<P: Parser>() -> Result<P, ExitCode> {
 /// Like [`parse`], for any arguments. The error holds the text to print, and whether it is an error
 /// message.
 pub fn parse_from<P: Parser>(
-    words: impl IntoIterator<Item = OsString>,
+    args: impl IntoIterator<Item = OsString>,
 ) -> Result<P, (String, bool)> {
-    P::try_parse_from(words).map_err(|error| match error.kind() {
+    P::try_parse_from(args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => (error.render().to_string(), false),
         // Without any command, the list of commands helps more than a sentence.
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => (error.render().to_string(), true),

@@ -4,7 +4,7 @@
 use super::{
     config::{Config, Joins},
     data_directory::{advice, lost_disk, other_disk},
-    format::keeps_data,
+    format::is_persistent,
     references::{not_a_member, unlisted_leaders, unresolved_hosts},
     serve::link,
     stored::{check_number, explain},
@@ -42,10 +42,10 @@ pub(super) fn run<R: Registry>(file: &Path) -> anyhow::Result<u8> {
     problems.extend(config.shared_address(super::holds_groups::<R>(&config.algorithm)));
     let log = identity(file, &config, can_rejoin, &mut problems);
     if let Some(log) = &log {
-        let found = stored::<R>(&config, log).map(|problem| advice(problem, can_rejoin));
+        let stored_problem = stored::<R>(&config, log).map(|problem| advice(problem, can_rejoin));
         // Both checks can report that the file is older than the disk.
-        let found = found.filter(|problem| !problems.contains(problem));
-        problems.extend(found);
+        let stored_problem = stored_problem.filter(|problem| !problems.contains(problem));
+        problems.extend(stored_problem);
     }
     problems.extend(link(&config).err().map(|error| error.to_string()));
     problems.extend(unavailable_addresses(&config));
@@ -83,20 +83,24 @@ pub(super) fn before_start(config: &Config, identity: &Identity) -> Result<(), S
 /// itself.
 fn unavailable_addresses(config: &Config) -> Vec<String> {
     let nodes = UdpSocket::bind(config.listen).map(drop);
-    let monitor = config
-        .monitor
-        .map(|at| (at, TcpListener::bind(at).map(drop)));
-    let tried = [(config.listen, nodes)].into_iter().chain(monitor);
-    let taken = tried.filter_map(|(address, tried)| Some((address, tried.err()?)));
-    let taken = taken.map(|(address, error)| {
+    let monitor = config.monitor.map(|monitor_address| {
+        (
+            monitor_address,
+            TcpListener::bind(monitor_address).map(drop),
+        )
+    });
+    let bind_results = [(config.listen, nodes)].into_iter().chain(monitor);
+    let unavailable =
+        bind_results.filter_map(|(address, bind_result)| Some((address, bind_result.err()?)));
+    let unavailable = unavailable.map(|(address, error)| {
         format!(
             "cannot listen at {address}: {error}; stop the process that uses it, or configure another address"
         )
     });
-    let taken: Vec<_> = taken.collect();
-    match taken.is_empty() || runs(config) {
+    let unavailable: Vec<_> = unavailable.collect();
+    match unavailable.is_empty() || runs(config) {
         true => Vec::new(),
-        false => taken,
+        false => unavailable,
     }
 }
 
@@ -187,9 +191,9 @@ impl PlacedVisitor for CheckProtocol<'_> {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         let node = NodeId(self.config.node);
         if let Some(initial_members) = &self.initial_members
-            && let Err(why) = A::config(&options, initial_members, node)
+            && let Err(error) = A::config(&options, initial_members, node)
         {
-            self.problems.push(why);
+            self.problems.push(error);
         }
     }
 }
@@ -200,8 +204,8 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
         return;
     }
     if !R::names().contains(&name) {
-        let known = R::names().join(", ");
-        return problems.push(format!("algorithm `{name}` is not one of {known}"));
+        let known_names = R::names().join(", ");
+        return problems.push(format!("algorithm `{name}` is not one of {known_names}"));
     }
     problems.extend(super::misplaced::<R>(config));
     let may_join = match config.joins {
@@ -230,16 +234,16 @@ fn protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
 
 /// The initial members, as a start of the node would pass them.
 fn initial_members(config: &Config) -> Result<Members, QuorumError> {
-    let named = config.peers.iter().map(|peer| NodeId(peer.node));
+    let listed_nodes = config.peers.iter().map(|peer| NodeId(peer.node));
     let joined = config.joins != Joins::Founds;
-    Members::new(named.filter(|node| !joined || node.0 != config.node))
+    Members::new(listed_nodes.filter(|node| !joined || node.0 != config.node))
 }
 
 /// Checks that the replicas can start from their stored state.
 struct CheckStored<'a> {
     config: &'a Config,
     log: &'a Inspection,
-    found: Result<(), StartError>,
+    result: Result<(), StartError>,
 }
 
 impl PlacedVisitor for CheckStored<'_> {
@@ -248,7 +252,7 @@ impl PlacedVisitor for CheckStored<'_> {
         if let Ok(initial_members) = initial_members(self.config) {
             let groups = self.config.group_ids();
             let application = super::cluster_settings::application::<A>(self.config, &options);
-            self.found = node::check_stored::<A>(self.log, groups, &initial_members, &options)
+            self.result = node::check_stored::<A>(self.log, groups, &initial_members, &options)
                 .and_then(|()| {
                     application.map_or(Ok(()), |name| node::check_application(self.log, name))
                 });
@@ -269,16 +273,17 @@ fn stored<R: Registry>(config: &Config, log: &Inspection) -> Option<String> {
     if let Err(error) = check_number(config, groups) {
         return Some(one_line(&error));
     }
-    let mut compares = CheckStored {
+    let mut visitor = CheckStored {
         config,
         log,
-        found: Ok(()),
+        result: Ok(()),
     };
-    super::visit::<R>(config, &mut compares);
-    let found = compares.found.err();
+    super::visit::<R>(config, &mut visitor);
+    let start_error = visitor.result.err();
     // A running node may have replaced its snapshot since the log was read.
-    let found = found.filter(|error| !matches!(error, StartError::Snapshots(_)) || !runs(config));
-    found.map(|error| explain(config, error))
+    let start_error =
+        start_error.filter(|error| !matches!(error, StartError::Snapshots(_)) || !runs(config));
+    start_error.map(|error| explain(config, error))
 }
 
 /// Checks the identity files and the data directory. Returns the log if it is intact and belongs to
@@ -290,9 +295,13 @@ fn identity(
     problems: &mut Vec<String>,
 ) -> Option<Inspection> {
     let files = &config.identity;
-    let found = Identity::problems(&files.certificate, &files.key, &files.authority);
-    if !found.is_empty() {
-        problems.extend(found.into_iter().map(|error| one_line(&error.into())));
+    let identity_problems = Identity::problems(&files.certificate, &files.key, &files.authority);
+    if !identity_problems.is_empty() {
+        problems.extend(
+            identity_problems
+                .into_iter()
+                .map(|error| one_line(&error.into())),
+        );
         return None;
     }
     let identity = match files.load() {
@@ -303,17 +312,23 @@ fn identity(
         }
     };
     problems.extend(certificate(config, &identity));
-    if !keeps_data(config) {
+    if !is_persistent(config) {
         return None;
     }
-    let who = wal::Identity {
+    let log_identity = wal::Identity {
         cluster: identity.name().cluster,
         node: NodeId(config.node),
     };
-    let mut found = Vec::new();
-    let log = data(file, config, who, can_rejoin, &mut found);
-    let found = found.into_iter();
-    problems.extend(found.map(|problem| advice(problem, can_rejoin)));
+    let mut identity_problems = Vec::new();
+    let log = data(
+        file,
+        config,
+        log_identity,
+        can_rejoin,
+        &mut identity_problems,
+    );
+    let identity_problems = identity_problems.into_iter();
+    problems.extend(identity_problems.map(|problem| advice(problem, can_rejoin)));
     log
 }
 
@@ -340,7 +355,7 @@ fn unwritable(dir: &Path) -> Option<String> {
 fn data(
     file: &Path,
     config: &Config,
-    who: wal::Identity,
+    log_identity: wal::Identity,
     can_rejoin: bool,
     problems: &mut Vec<String>,
 ) -> Option<Inspection> {
@@ -351,8 +366,8 @@ fn data(
             Some(lost_disk(file, config, lost, can_rejoin))
         }
         Err(error) => Some(one_line(&error.into())),
-        Ok((found, _)) if found != who => {
-            let (node, cluster) = (found.node, found.cluster);
+        Ok((stored_identity, _)) if stored_identity != log_identity => {
+            let (node, cluster) = (stored_identity.node, stored_identity.cluster);
             let dir = dir.display();
             Some(format!(
                 "{dir} belongs to node {node} of cluster {cluster}: put the right directory back, \

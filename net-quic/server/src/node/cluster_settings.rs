@@ -161,15 +161,15 @@ impl Tally {
 
     /// Adds a node's status. Returns whether the other nodes need not be waited for.
     fn add(&mut self, node: NodeId, status: &Value, expected: &Values) -> bool {
-        let difference = expected.iter().find_map(|(name, here)| {
-            let there = status["settings"][name].as_str();
-            let there = there.filter(|there| there != here)?;
+        let difference = expected.iter().find_map(|(name, local_value)| {
+            let remote_value = status["settings"][name].as_str();
+            let remote_value = remote_value.filter(|remote_value| remote_value != local_value)?;
             if APPLICATION.contains(&name.as_str()) {
-                self.other_application = Some(there.to_owned());
+                self.other_application = Some(remote_value.to_owned());
             }
-            let there = there.escape_debug();
+            let remote_value = remote_value.escape_debug();
             Some(format!(
-                "the setting `{name}` is {here} in this file and {there} on node {node}"
+                "the setting `{name}` is {local_value} in this file and {remote_value} on node {node}"
             ))
         });
         if let Some(difference) = difference {
@@ -212,8 +212,11 @@ mod tests {
         assert_eq!(outcome(&[&older, &older]), (2, None));
         assert_eq!(outcome(&[&other, &equal, &equal]), (3, None));
         assert_eq!(outcome(&[]), (3, None));
-        let named = "the setting `groups` is 4 in this file and 3 on node 3";
-        assert_eq!(outcome(&[&equal, &other, &other]), (3, Some(named.into())));
+        let expected = "the setting `groups` is 4 in this file and 3 on node 3";
+        assert_eq!(
+            outcome(&[&equal, &other, &other]),
+            (3, Some(expected.into()))
+        );
         assert!(outcome(&[&older, &other]).1.is_some());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     config::{Config, Disk, Joins},
-    format::keeps_data,
+    format::is_persistent,
     rejoin::joins,
 };
 use crate::exit_status::{one_line, refusal, refused};
@@ -52,7 +52,7 @@ pub(super) fn name_disks(
     can_rejoin: bool,
 ) -> anyhow::Result<()> {
     let disks = config.disks();
-    if disks.is_empty() || !keeps_data(config) {
+    if disks.is_empty() || !is_persistent(config) {
         return Ok(());
     }
     let disk = match (wal::whose(&config.data), config.disk) {

@@ -32,7 +32,7 @@ pub(super) fn run(
     can_rejoin: bool,
 ) -> anyhow::Result<u8> {
     let (data, node) = (config.data.display(), config.node);
-    if !keeps_data(config) {
+    if !is_persistent(config) {
         crate::output::eshowln!("{data} is ready for node {node}: it keeps nothing there");
         return Ok(DONE);
     }
@@ -75,7 +75,7 @@ pub(super) fn run(
 }
 
 /// Whether the node keeps data. A baseline formats its own disk, because it never restarts.
-pub(super) fn keeps_data(config: &Config) -> bool {
+pub(super) fn is_persistent(config: &Config) -> bool {
     config.durability == Durability::Fsync && !program::is_baseline(&config.algorithm)
 }
 
@@ -85,7 +85,7 @@ pub(super) fn keeps_data(config: &Config) -> bool {
 /// # Errors
 /// A refusal when the directory is not empty.
 pub fn format(config: &Config, cluster: ClusterId) -> anyhow::Result<DiskId> {
-    if !keeps_data(config) {
+    if !is_persistent(config) {
         return Ok(DiskId::default());
     }
     node::init(&config.data, cluster, NodeId(config.node)).map_err(refused)

@@ -75,11 +75,11 @@ fn watcher(files: IdentityFiles) -> IdentityWatcher {
 }
 
 fn log_success(identity: &Identity) {
-    let left = identity
+    let remaining = identity
         .name()
         .not_after
         .duration_since(platform::wall_clock());
-    let days = left.unwrap_or_default().as_secs() / (24 * 3600);
+    let days = remaining.unwrap_or_default().as_secs() / (24 * 3600);
     let revoked = match identity.revoked().is_empty() {
         true => ", and there is no revocation list",
         false => ", and revoked certificates are rejected",

@@ -90,26 +90,26 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
         let (cluster, can_rejoin) = (identity.name().cluster, can_rejoin::<R>(&config));
         return format::run(&flags.config, &config, cluster, can_rejoin);
     }
-    let wrong = |problem: String| refusal(format!("{}: {problem}", flags.config.display()));
+    let config_error = |problem: String| refusal(format!("{}: {problem}", flags.config.display()));
     if flags.rejoin.is_some() && !can_rejoin::<R>(&config) {
-        return Err(wrong(format!(
+        return Err(config_error(format!(
             "--rejoin cannot replace the disk of node {}: put its old data directory back, or {}",
             config.node,
             data_directory::newest_copy(&config.algorithm)
         )));
     }
     if is_baseline {
-        let harness = program::harness("a baseline").map_err(wrong)?;
+        let harness = program::harness("a baseline").map_err(config_error)?;
         return harness.run_baseline(&config, identity);
     }
     let problems = misplaced::<R>(&config);
     if !problems.is_empty() {
-        return Err(wrong(problems.join("; ")));
+        return Err(config_error(problems.join("; ")));
     }
     if !visit::<R>(&config, &mut NoopVisitor) {
-        return Err(wrong(no_coordinator(&config)));
+        return Err(config_error(no_coordinator(&config)));
     }
-    check::before_start(&config, &identity).map_err(wrong)?;
+    check::before_start(&config, &identity).map_err(config_error)?;
     protocol_options::warn_of_classic_mode(&config);
     // Rejoining renames the data directory, so it comes after all checks of the configuration.
     if let Some(operator) = &flags.rejoin {
@@ -117,7 +117,7 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
         reloads.reloader.config = config.clone();
     }
     if let Some(problem) = config.cannot_join() {
-        return Err(wrong(problem));
+        return Err(config_error(problem));
     }
     let mut run = Run::<R> {
         parts: Some((config.clone(), identity, flags.clone(), reloads)),
@@ -200,7 +200,7 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
         ));
     }
     let mut check = CheckOptions {
-        named: &config.options,
+        named_options: &config.options,
         problems: &mut problems,
     };
     visit_without_options::<R>(config, &mut check);
@@ -210,14 +210,14 @@ fn misplaced<R: Registry>(config: &Config) -> Vec<String> {
 /// The message for when [`visit`] returns false.
 fn no_coordinator(config: &Config) -> String {
     let coordinator = Coordinator::from(config.coordinator);
-    let word = coordinator.word();
+    let coordinator_name = coordinator.word();
     if config.shards.is_some() && coordinator != Coordinator::Together {
         return format!(
-            "coordinator = \"{word}\" cannot be used with shards: there each transaction is coordinated by a shard"
+            "coordinator = \"{coordinator_name}\" cannot be used with shards: there each transaction is coordinated by a shard"
         );
     }
     let name = &config.algorithm;
-    format!("{name} has no coordinator that could be {word} here")
+    format!("{name} has no coordinator that could be {coordinator_name} here")
 }
 
 /// A visitor that does nothing, to test whether [`visit`] succeeds.
@@ -230,8 +230,14 @@ impl PlacedVisitor for NoopVisitor {
 /// Visits the algorithm of a configuration, with its options. False when its coordinator cannot be where the
 /// configuration places it.
 fn visit<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {
-    let named = &config.options;
-    visit_without_options::<R>(config, &mut WithOptions { named, visitor })
+    let named_options = &config.options;
+    visit_without_options::<R>(
+        config,
+        &mut WithOptions {
+            named_options,
+            visitor,
+        },
+    )
 }
 
 fn visit_without_options<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {
@@ -249,15 +255,15 @@ fn visit_without_options<R: Registry>(config: &Config, visitor: &mut impl Placed
 
 /// The options of a configuration whose algorithm is `A`.
 fn options<R: Registry, A: Runnable>(config: &Config) -> Option<A::Options> {
-    struct Found(Option<Box<dyn Any>>);
-    impl PlacedVisitor for Found {
+    struct OptionsVisitor(Option<Box<dyn Any>>);
+    impl PlacedVisitor for OptionsVisitor {
         fn visit<A: Runnable>(&mut self, options: A::Options) {
             self.0 = Some(Box::new(options));
         }
     }
-    let mut found = Found(None);
-    visit::<R>(config, &mut found);
-    let options = found.0?.downcast::<A::Options>();
+    let mut visitor = OptionsVisitor(None);
+    visit::<R>(config, &mut visitor);
+    let options = visitor.0?.downcast::<A::Options>();
     options.ok().map(|options| *options)
 }
 

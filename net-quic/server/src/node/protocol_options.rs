@@ -67,14 +67,14 @@ pub(super) fn warn_of_classic_mode(config: &Config) {
 
 /// Applies the named options before it passes an algorithm on to `visitor`.
 pub(super) struct WithOptions<'a, V> {
-    pub(super) named: &'a NamedOptions,
+    pub(super) named_options: &'a NamedOptions,
     pub(super) visitor: &'a mut V,
 }
 
 impl<V: PlacedVisitor> PlacedVisitor for WithOptions<'_, V> {
     fn visit<A: Runnable>(&mut self, mut options: A::Options) {
         // `CheckOptions` reports the error. Nothing may run with other options than the file's.
-        if apply_options::<A>(self.named, &mut options).is_ok() {
+        if apply_options::<A>(self.named_options, &mut options).is_ok() {
             self.visitor.visit::<A>(options);
         }
     }
@@ -82,13 +82,13 @@ impl<V: PlacedVisitor> PlacedVisitor for WithOptions<'_, V> {
 
 /// Finds the first named option that an algorithm rejects.
 pub(super) struct CheckOptions<'a> {
-    pub(super) named: &'a NamedOptions,
+    pub(super) named_options: &'a NamedOptions,
     pub(super) problems: &'a mut Vec<String>,
 }
 
 impl PlacedVisitor for CheckOptions<'_> {
     fn visit<A: Runnable>(&mut self, mut options: A::Options) {
-        if let Err(problem) = apply_options::<A>(self.named, &mut options) {
+        if let Err(problem) = apply_options::<A>(self.named_options, &mut options) {
             self.problems.push(format!("options: {problem}"));
         }
     }

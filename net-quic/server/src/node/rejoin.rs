@@ -5,7 +5,7 @@ use super::{
     blocking,
     config::{self, Config, Disk, Joins, Peer},
     data_directory::moved_aside,
-    format::keeps_data,
+    format::is_persistent,
 };
 use crate::{
     exit_status::{one_line, refusal, refused},
@@ -121,7 +121,7 @@ impl Rejoin {
             true => Vec::new(),
             false => peers(Vec::from_iter(replacement.other_voters())).map_err(config_error)?,
         };
-        let readmitted = if keeps_data(&self.config) {
+        let readmitted = if is_persistent(&self.config) {
             let readmitted = replacement.readmit(&data, &address).await;
             readmitted.map(|readmitted| (readmitted.disk, readmitted.index))
         } else {

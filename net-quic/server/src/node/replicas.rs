@@ -3,7 +3,7 @@
 use super::{
     cluster_settings::GROUPS,
     config::{Config, Joins},
-    format::keeps_data,
+    format::is_persistent,
     stored::{check_number, explain, store_number},
 };
 use crate::exit_status::{refusal, refused};
@@ -151,7 +151,7 @@ fn await_later_members<A: Runnable>(config: &Config, replica: &RunningNode<A>) {
     let is_unconfirmed = matches!(&config.peers[..], [only] if only.disk.is_none());
     if is_unconfirmed
         && config.joins == Joins::Founds
-        && keeps_data(config)
+        && is_persistent(config)
         && replica.boot() == Boot(1)
     {
         replica.await_later_members();

@@ -19,11 +19,11 @@ pub(super) fn load(
     configured: Option<&Path>,
     authorities: &[&Path],
 ) -> Result<Identity, NetError> {
-    let found = authorities
+    let crl_files = authorities
         .iter()
         .flat_map(|authority| files_beside(authority));
     let mut lists = Vec::new();
-    for file in configured.map(Path::to_owned).into_iter().chain(found) {
+    for file in configured.map(Path::to_owned).into_iter().chain(crl_files) {
         for list in identity.clone().revoking_those_in(&file)?.revoked() {
             if !lists.contains(list) {
                 lists.push(list.clone());

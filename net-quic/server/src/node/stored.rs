@@ -4,7 +4,7 @@
 //! stores it in `groups/number`. With a higher number the node would bootstrap empty groups and
 //! look for existing keys in them.
 
-use super::{config::Config, data_directory::older_file, format::keeps_data};
+use super::{config::Config, data_directory::older_file, format::is_persistent};
 use crate::exit_status::one_line;
 use anyhow::Context as _;
 use consensus_core::{
@@ -41,7 +41,7 @@ pub(crate) fn read_number(data: &Path) -> anyhow::Result<Option<u32>> {
     };
     let text = str::from_utf8(&bytes).unwrap_or_default();
     let number = match text.trim_end().split_once(' ') {
-        Some((first, again)) if first == again => first.parse().ok(),
+        Some((first, duplicate)) if first == duplicate => first.parse().ok(),
         _ => None,
     };
     let number = number.with_context(|| {
@@ -67,9 +67,9 @@ pub(crate) fn write_number(data: &Path, groups: u32) -> io::Result<()> {
 /// A description of the mismatch.
 pub(super) fn check_number(
     config: &Config,
-    found: impl IntoIterator<Item = GroupId>,
+    stored_groups: impl IntoIterator<Item = GroupId>,
 ) -> anyhow::Result<()> {
-    if !keeps_data(config) {
+    if !is_persistent(config) {
         return Ok(());
     }
     let (groups, data) = (config.groups, config.data.display());
@@ -77,8 +77,8 @@ pub(super) fn check_number(
         anyhow::bail!("groups = {groups}: {data} was created with groups = {first}; {FIXED}");
     }
     // A directory from an earlier release has no `groups/number`.
-    let is_unexpected = |group: &GroupId| config.group_ids().all(|known| known != *group);
-    match found.into_iter().find(is_unexpected) {
+    let is_unexpected = |group: &GroupId| config.group_ids().all(|configured| configured != *group);
+    match stored_groups.into_iter().find(is_unexpected) {
         Some(group) => anyhow::bail!(unexpected(config, group)),
         None => Ok(()),
     }
@@ -93,7 +93,7 @@ fn unexpected(config: &Config, GroupId(unexpected): GroupId) -> String {
 /// disk must not prevent a start.
 pub(super) fn store_number(config: &Config) {
     let data = &config.data;
-    if !keeps_data(config) || !matches!(read_number(data), Ok(None)) {
+    if !is_persistent(config) || !matches!(read_number(data), Ok(None)) {
         return;
     }
     if let Err(error) = write_number(data, config.groups) {
@@ -112,9 +112,9 @@ pub(super) fn explain(config: &Config, error: StartError) -> String {
     let line = config.shards.map(|shards| format!("shards = {shards}: "));
     let line = line.unwrap_or_default();
     if matches!(error, StartError::OtherFounders { .. })
-        && let Some(said) = older_file(config)
+        && let Some(message) = older_file(config)
     {
-        return said;
+        return message;
     }
     match &error {
         StartError::OtherProtocol { dir, found, .. } if found == SHARDED => format!(
@@ -170,31 +170,33 @@ mod tests {
     #[test]
     fn shards_are_a_line_and_no_algorithm() {
         let (_directory, _, mut config) = TestDir::new("shards", &free_addresses(1));
-        let mut said = |shards, found: &str, started: &str| {
+        let mut message_for = |shards, stored: &str, started: &str| {
             config.shards = shards;
-            let (found, started) = (found.to_owned(), started.to_owned());
+            let (stored, started) = (stored.to_owned(), started.to_owned());
             let dir = "data-1".into();
             let error = StartError::OtherProtocol {
                 dir,
-                found,
+                found: stored,
                 started,
             };
             explain(&config, error)
         };
-        assert!(said(None, "sharded", "twophase").contains("write the line `shards` as it was"));
-        let removed = said(Some(4), "twophase", "sharded");
+        assert!(
+            message_for(None, "sharded", "twophase").contains("write the line `shards` as it was")
+        );
+        let removed = message_for(Some(4), "twophase", "sharded");
         assert!(removed.starts_with("shards = 4: ") && removed.contains("remove the line"));
-        assert!(said(None, "raft", "paxos").contains("start raft"));
+        assert!(message_for(None, "raft", "paxos").contains("start raft"));
     }
 
     #[test]
     fn a_missing_group_file_is_reported_with_the_flag_that_fixes_it() {
         let (_directory, _, config) = TestDir::new("missing", &free_addresses(1));
         let (group, file) = (GroupId(7), "data-1/groups/7/founding".into());
-        let said = explain(&config, StartError::NoFounding { group, file });
+        let message = explain(&config, StartError::NoFounding { group, file });
         assert!(
-            said.contains("7/founding is missing") && said.contains("--rejoin"),
-            "{said}"
+            message.contains("7/founding is missing") && message.contains("--rejoin"),
+            "{message}"
         );
     }
 }

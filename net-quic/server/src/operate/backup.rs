@@ -67,16 +67,16 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 options.nodes_down_max = usize::MAX;
                 None
             }
-            (Some((_, config)), named) => Some(reach::group(config, named)?),
-            (None, Some(named)) => Some(GroupId(named)),
+            (Some((_, config)), requested) => Some(reach::group(config, requested)?),
+            (None, Some(requested)) => Some(GroupId(requested)),
             (None, None) => {
                 let has_several = client.has_several_groups().await.map_err(refused)?;
                 (!has_several).then(GroupId::default)
             }
         };
         let Some(group) = group else {
-            let taken = client.backup_groups(&flags.file, &options);
-            show_groups(&taken.await.map_err(|error| match error {
+            let result = client.backup_groups(&flags.file, &options);
+            show_groups(&result.await.map_err(|error| match error {
                 BackupError::Unlisted { .. } => refusal(format!("{error} with --nodes-down")),
                 _ => refused(error),
             })?);
@@ -95,10 +95,10 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 ));
             }
             Err(BackupError::HasShards) => {
-                let taken = client.backup_shards(&flags.file, &options).await;
-                show_shards(&taken.map_err(refused)?);
+                let result = client.backup_shards(&flags.file, &options).await;
+                show_shards(&result.map_err(refused)?);
             }
-            taken => show(&taken.map_err(refused)?),
+            result => show(&result.map_err(refused)?),
         }
         Ok(DONE)
     })
@@ -107,11 +107,11 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
 fn verify(file: &Path) -> anyhow::Result<u8> {
     let _activity = Activity::begin("backup", BackupProgress::Verifying);
     let verified = if ShardBackup::is_in(file) {
-        ShardBackup::verify(file).map(|whole| show_shards(&whole))
+        ShardBackup::verify(file).map(|backup| show_shards(&backup))
     } else if GroupsBackup::is_in(file) {
-        GroupsBackup::verify(file).map(|whole| show_groups(&whole))
+        GroupsBackup::verify(file).map(|backup| show_groups(&backup))
     } else {
-        Backup::verify(file).map(|whole| show(&whole))
+        Backup::verify(file).map(|backup| show(&backup))
     };
     match verified {
         Ok(()) => Ok(DONE),
@@ -212,38 +212,38 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
              its directory, and its nodes with --at"
         )));
     };
-    let places = layout::places(&flags.at)?;
+    let addresses = layout::socket_addresses(&flags.at)?;
     // Only Multi-Paxos epochs, which are ballots, contain a node ID.
     let has_owner = groups
         .values()
         .all(|group| group.manifest().epoch.to_words()[1] > 0);
-    let usual = if has_owner { "multipaxos" } else { "raft" };
-    let name = flags.algorithm.as_deref().unwrap_or(usual);
+    let default_algorithm = if has_owner { "multipaxos" } else { "raft" };
+    let name = flags.algorithm.as_deref().unwrap_or(default_algorithm);
     let name = names::known(name, &R::names()).unwrap_or(name);
     activity.step(format_args!(
         "writing the data directories in {}",
         dir.display()
     ));
-    let founded = interrupt::stoppable(|stopped| {
+    let created = interrupt::stoppable(|stopped| {
         let mut restore = Restore {
             stopped,
             backup: &backup,
             dir,
-            places: &places,
+            addresses: &addresses,
             result: None,
         };
         R::named(name, &mut restore);
         restore.result
     })?;
     drop(activity);
-    let founded = founded.ok_or_else(|| {
+    let created = created.ok_or_else(|| {
         refusal(format!(
             "`{name}` keeps no replicated log: a backup is restored into raft or multipaxos"
         ))
     })?;
-    let cluster = match founded {
+    let cluster = match created {
         Err(RecoveryError::Stopped) => return Ok(INTERRUPTED),
-        founded => founded.map_err(refused)?,
+        created => created.map_err(refused)?,
     };
     let groups: Vec<_> = groups.into_keys().collect();
     layout::finish_with_groups(&cluster, dir, (name, &groups), &flags.at)?;
@@ -269,7 +269,7 @@ struct Restore<'a> {
     stopped: &'a AtomicBool,
     backup: &'a LogBackup,
     dir: &'a Path,
-    places: &'a [SocketAddr],
+    addresses: &'a [SocketAddr],
     result: Option<Result<ClusterDir, RecoveryError>>,
 }
 
@@ -284,7 +284,7 @@ impl Visitor for Restore<'_> {
             self.result = Some(recovery::create_cluster::<A>(
                 source,
                 self.dir,
-                self.places,
+                self.addresses,
                 options,
             ));
         }

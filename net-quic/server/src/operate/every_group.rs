@@ -18,13 +18,13 @@ pub use net_quic::membership::Change;
 /// for programs that call one node.
 #[derive(Debug)]
 struct ChangeFailed {
-    answer: ManageError,
-    why: String,
+    error: ManageError,
+    reason: String,
 }
 
 impl fmt::Display for ChangeFailed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
+        f.write_str(&self.reason)
     }
 }
 
@@ -34,10 +34,10 @@ impl std::error::Error for ChangeFailed {}
 /// any.
 async fn change_failed(
     group: &Client,
-    answer: ManageError,
+    error: ManageError,
     diagnosis: Option<String>,
 ) -> anyhow::Error {
-    let why = match (diagnosis, answer) {
+    let reason = match (diagnosis, error) {
         (Some(diagnosis), _) => diagnosis,
         (None, ManageError::NotLeader(_)) => why_leaderless(group).await,
         (None, ManageError::NotCaughtUp(node)) => {
@@ -45,7 +45,7 @@ async fn change_failed(
         }
         (None, other) => other.to_string(),
     };
-    anyhow::Error::new(ChangeFailed { answer, why })
+    anyhow::Error::new(ChangeFailed { error, reason })
 }
 
 /// Transfers one group's leadership to `to`, or to the most up-to-date node. Returns the new
@@ -57,27 +57,27 @@ pub(super) async fn lead(
     client: &Client,
     id: GroupId,
     to: Option<NodeId>,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<NodeId> {
     let group = client.group(id);
-    let answer = match group.transfer_leadership(to, within).await {
+    let error = match group.transfer_leadership(to, timeout).await {
         Ok(leader) => return Ok(leader),
-        Err(answer) => answer,
+        Err(error) => error,
     };
-    let diagnosis = match (answer, to) {
+    let diagnosis = match (error, to) {
         (ManageError::Impossible, Some(to)) => {
-            let seen = client.memberships(&[id]).await.ok();
-            seen.and_then(|seen| cannot_lead(seen.first()?, to))
+            let memberships = client.memberships(&[id]).await.ok();
+            memberships.and_then(|memberships| cannot_lead(memberships.first()?, to))
         }
         _ => None,
     };
-    Err(change_failed(&group, answer, diagnosis).await)
+    Err(change_failed(&group, error, diagnosis).await)
 }
 
 fn cannot_lead(group: &Membership, node: NodeId) -> Option<String> {
     match group.members.get(&node) {
         None => Some(Obstacle::NotAMember(node).to_string()),
-        Some(known) if !known.votes => Some(format!(
+        Some(member_info) if !member_info.votes => Some(format!(
             "node {node} does not vote yet: first `members --promote {node}`"
         )),
         Some(_) => None,
@@ -118,8 +118,8 @@ pub(super) async fn ensure(
         // The ID may be a typo, in which case the intended node is still in every group.
         (Ok(changed), Change::Remove(node)) if !changed.is_new => {
             Err(anyhow::Error::new(ChangeFailed {
-                answer: ManageError::Impossible,
-                why: match options.groups[..] {
+                error: ManageError::Impossible,
+                reason: match options.groups[..] {
                     [_] => Obstacle::NotAMember(*node).to_string(),
                     _ => format!("node {node} belongs to no group"),
                 },
@@ -153,13 +153,13 @@ pub(super) async fn withdraw(
     client: &Client,
     groups: &[GroupId],
     member: Member,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<()> {
     let memberships = super::newcomer::members_of_each(client, groups).await?;
     for (group, membership) in groups.iter().zip(memberships) {
-        let listed = membership.members.get(&member.node);
-        if listed.is_some_and(|listed| listed.disk == Some(member.disk)) {
-            in_each(client, &[*group], &Change::Remove(member.node), within).await?;
+        let member_info = membership.members.get(&member.node);
+        if member_info.is_some_and(|member_info| member_info.disk == Some(member.disk)) {
+            in_each(client, &[*group], &Change::Remove(member.node), timeout).await?;
         }
     }
     Ok(())
@@ -170,7 +170,7 @@ pub(super) async fn withdraw(
 pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
     error
         .downcast_ref::<ChangeFailed>()
-        .map(|error| error.answer)
+        .map(|error| error.error)
 }
 
 #[cfg(test)]
@@ -183,8 +183,8 @@ mod tests {
         let status = json!({ "node": 1, "algorithm": "raft", "members": {
             "index": 9, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
-        let seen = newest([&status]).expect("it has members");
-        let cannot_lead = |node| cannot_lead(&seen, NodeId(node)).unwrap_or_default();
+        let membership = newest([&status]).expect("it has members");
+        let cannot_lead = |node| cannot_lead(&membership, NodeId(node)).unwrap_or_default();
         assert_eq!(cannot_lead(5), "node 5 is not a member");
         assert!(cannot_lead(2).contains("node 2 does not vote yet"));
         assert_eq!(cannot_lead(1), "");

@@ -1,7 +1,7 @@
 //! `consensus-node inspect`: shows every node of a running cluster.
 
 use super::{
-    membership::{StatusResult, ask, ask_all, newest, typed},
+    membership::{StatusResult, newest, request_status, request_statuses, typed},
     reach,
 };
 use crate::{
@@ -23,26 +23,26 @@ const DISK_HANGS_AFTER_SECONDS: u64 = 5;
 /// # Errors
 /// A refusal if no node responds.
 pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
-    let (found, members) = reach::run(async {
+    let (statuses, members) = reach::run(async {
         let client = reach::client_to(&flags.nodes)?;
-        let mut found = ask_all(&client, client.nodes()).await;
+        let mut statuses = request_statuses(&client, client.nodes()).await;
         // The file lists only the initial members. Learn of later ones from the nodes that
         // responded.
         let mut joined = Vec::new();
-        for (node, address) in members(&client, &found).await.addresses {
+        for (node, address) in members(&client, &statuses).await.addresses {
             if let Some(address) = address
-                && !found.contains_key(&node)
+                && !statuses.contains_key(&node)
             {
                 client.set_host(node, address);
                 joined.push(node);
             }
         }
-        found.extend(ask_all(&client, joined).await);
-        let members = members(&client, &found).await;
-        Ok((found, members))
+        statuses.extend(request_statuses(&client, joined).await);
+        let members = members(&client, &statuses).await;
+        Ok((statuses, members))
     })?;
-    let leaderless = leaderless(found.values().flatten());
-    let (mut all, mut responded, mut is_whole) = (Map::new(), 0, leaderless.is_none());
+    let leaderless = leaderless(statuses.values().flatten());
+    let (mut all, mut responded, mut is_healthy) = (Map::new(), 0, leaderless.is_none());
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header([
@@ -56,22 +56,22 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         "certificate",
         "",
     ]);
-    for (node, response) in found {
-        let seen = match response {
-            Ok(seen) => {
+    for (node, response) in statuses {
+        let status = match response {
+            Ok(status) => {
                 responded += 1;
-                table.add_row(row(&seen, members.problem(node)));
-                with_vote(seen, members.votes(node))
+                table.add_row(row(&status, members.problem(node)));
+                with_vote(status, members.votes(node))
             }
             // An initial member that was removed and stopped.
             Err(_) if members.excludes(node) => continue,
             Err(error) => {
                 crate::output::eshowln!("problem: node {node}: {error}");
-                is_whole = false;
+                is_healthy = false;
                 Value::Null
             }
         };
-        all.insert(node.to_string(), seen);
+        all.insert(node.to_string(), status);
     }
     if responded == 0 {
         return Err(refusal("no node answers"));
@@ -84,7 +84,7 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
     } else {
         crate::output::showln!("{table}");
     }
-    Ok(if is_whole { DONE } else { FAILED })
+    Ok(if is_healthy { DONE } else { FAILED })
 }
 
 /// The members of the group, or of all groups together.
@@ -102,28 +102,35 @@ struct Members {
 }
 
 impl Members {
-    fn of(memberships: Vec<Membership>, is_whole: bool) -> Self {
+    fn of(memberships: Vec<Membership>, is_complete: bool) -> Self {
         let (groups, mut learner_in) = (memberships.len(), BTreeMap::new());
         let mut left_out = BTreeMap::new();
         for group in &memberships {
-            let votes = |node: &&NodeId| group.members.get(*node).is_some_and(|known| known.votes);
+            let votes = |node: &&NodeId| {
+                group
+                    .members
+                    .get(*node)
+                    .is_some_and(|member_info| member_info.votes)
+            };
             for node in group.left_out.iter().filter(votes) {
                 *left_out.entry(*node).or_default() += 1;
             }
         }
-        let members = memberships.into_iter().flat_map(|one| one.members);
-        let addresses = members.map(|(node, known)| {
-            if !known.votes {
+        let members = memberships
+            .into_iter()
+            .flat_map(|membership| membership.members);
+        let addresses = members.map(|(node, member_info)| {
+            if !member_info.votes {
                 *learner_in.entry(node).or_default() += 1;
             }
-            (node, known.address)
+            (node, member_info.address)
         });
         Self {
             addresses: addresses.collect(),
             learner_in,
             left_out,
             groups,
-            is_whole,
+            is_whole: is_complete,
         }
     }
 
@@ -149,24 +156,27 @@ impl Members {
         }
         let [learner_in, left_out] = [&self.learner_in, &self.left_out]
             .map(|all| all.get(&node).copied().unwrap_or_default());
-        let place = match self.groups {
+        let scope = match self.groups {
             1 => String::new(),
             groups => format!(" in {} of {groups} groups", learner_in + left_out),
         };
         match (learner_in, left_out) {
             (0, 0) => None,
-            (_, 0) => Some(format!("does not vote{place}: members --promote {node}")),
+            (_, 0) => Some(format!("does not vote{scope}: members --promote {node}")),
             _ => Some(format!(
-                "does not vote{place}: stop it, and repeat node --rejoin"
+                "does not vote{scope}: stop it, and repeat node --rejoin"
             )),
         }
     }
 }
 
-async fn members(client: &Client, found: &BTreeMap<NodeId, StatusResult>) -> Members {
+async fn members(client: &Client, statuses: &BTreeMap<NodeId, StatusResult>) -> Members {
     let mut groups = BTreeMap::<GroupId, Hosts>::new();
-    for (node, seen) in found {
-        let host = seen.as_ref().ok().and_then(|status| typed(status)?.host);
+    for (node, node_status) in statuses {
+        let host = node_status
+            .as_ref()
+            .ok()
+            .and_then(|status| typed(status)?.host);
         for group in host.into_iter().flat_map(|host| host.groups) {
             let (hosts, leader) = (
                 groups.entry(GroupId(group.group)).or_default(),
@@ -182,24 +192,24 @@ async fn members(client: &Client, found: &BTreeMap<NodeId, StatusResult>) -> Mem
         }
     }
     let mut memberships = vec![];
-    let is_whole = if groups.is_empty() {
-        memberships.extend(newest(found.values().flatten()));
+    let is_complete = if groups.is_empty() {
+        memberships.extend(newest(statuses.values().flatten()));
         !memberships.is_empty()
     } else {
         // There may be thousands of groups, so query them concurrently.
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for (group, mut hosts) in groups {
-            let is_down = |node: &NodeId| matches!(found.get(node), Some(Err(_)));
+            let is_down = |node: &NodeId| matches!(statuses.get(node), Some(Err(_)));
             hosts.leader = hosts.leader.filter(|leader| !is_down(leader));
             let group = client.group(group);
-            asked.spawn(async move { hosts.members(&group).await });
+            requests.spawn(async move { hosts.members(&group).await });
         }
-        let seen = asked.join_all().await;
-        let is_whole = seen.iter().all(|(_, is_newest)| *is_newest);
-        memberships.extend(seen.into_iter().filter_map(|(members, _)| members));
-        is_whole
+        let results = requests.join_all().await;
+        let is_complete = results.iter().all(|(_, is_newest)| *is_newest);
+        memberships.extend(results.into_iter().filter_map(|(members, _)| members));
+        is_complete
     };
-    Members::of(memberships, is_whole)
+    Members::of(memberships, is_complete)
 }
 
 /// The nodes that can report a group's members.
@@ -216,40 +226,40 @@ impl Hosts {
     /// The membership, and whether it is known to be current, which only the leader's is.
     async fn members(&self, group: &Client) -> (Option<Membership>, bool) {
         if let Some(leader) = self.leader
-            && let Some(mut seen) = newest(&ask(group, leader).await)
+            && let Some(mut membership) = newest(&request_status(group, leader).await)
         {
             for node in &self.leaderless {
-                let status = ask(group, *node).await;
+                let status = request_status(group, *node).await;
                 let is_left_out = status
                     .iter()
                     .filter_map(typed)
                     .any(|status| status.is_left_out());
-                seen.left_out.extend(is_left_out.then_some(*node));
+                membership.left_out.extend(is_left_out.then_some(*node));
             }
-            return (Some(seen), true);
+            return (Some(membership), true);
         }
-        let mut seen = Vec::new();
+        let mut statuses = Vec::new();
         for node in &self.others {
-            seen.extend(ask(group, *node).await);
+            statuses.extend(request_status(group, *node).await);
         }
-        (newest(&seen), false)
+        (newest(&statuses), false)
     }
 }
 
 /// Reports groups for which no responding node knows a leader. Protocols without a log need no
 /// leader.
-fn leaderless<'a>(seen: impl Iterator<Item = &'a Value>) -> Option<String> {
-    let mut led = BTreeMap::<_, bool>::new();
-    for status in seen {
+fn leaderless<'a>(statuses: impl Iterator<Item = &'a Value>) -> Option<String> {
+    let mut has_leader = BTreeMap::<_, bool>::new();
+    for status in statuses {
         let several = status["groups"].as_array().into_iter().flatten();
         let several = several.filter(|group| group["state"] != "stopped");
-        let one = Some(status).filter(|status| !status["log"].is_null());
-        for group in several.chain(one) {
-            *led.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
+        let single_group = Some(status).filter(|status| !status["log"].is_null());
+        for group in several.chain(single_group) {
+            *has_leader.entry(group["group"].as_u64()).or_default() |= group["leader"].is_u64();
         }
     }
-    let leaderless = led.values().filter(|is_led| !**is_led).count();
-    match (leaderless, led.len()) {
+    let leaderless = has_leader.values().filter(|is_known| !**is_known).count();
+    match (leaderless, has_leader.len()) {
         (0, _) => None,
         (_, 1) => Some("no node leads".to_owned()),
         (leaderless, groups) => Some(format!("no node leads {leaderless} of {groups} groups")),
@@ -257,49 +267,50 @@ fn leaderless<'a>(seen: impl Iterator<Item = &'a Value>) -> Option<String> {
 }
 
 /// A node's status for `--json`, with a field that says whether it votes.
-fn with_vote(mut seen: Value, votes: Option<bool>) -> Value {
+fn with_vote(mut status: Value, votes: Option<bool>) -> Value {
     // Until the node has read its log, it is unknown whether the group has readmitted its disk.
-    let is_unread = seen["members"].is_null() && !seen["log"].is_null();
+    let is_unread = status["members"].is_null() && !status["log"].is_null();
     let votes = votes.filter(|votes| !(*votes && is_unread));
-    if let (Some(fields), Some(votes)) = (seen.as_object_mut(), votes) {
+    if let (Some(fields), Some(votes)) = (status.as_object_mut(), votes) {
         fields.insert("votes".to_owned(), votes.into());
     }
-    seen
+    status
 }
 
-fn row(seen: &Value, problem: Option<String>) -> [String; 9] {
-    let log = |name: &str| match &seen["log"][name] {
+fn row(status: &Value, problem: Option<String>) -> [String; 9] {
+    let log = |name: &str| match &status["log"][name] {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
         value => value.to_string(),
     };
     // A node with several groups has a role in each.
-    let groups = seen["groups"].as_array();
-    let led = groups.map(|groups| {
-        let led = groups
+    let groups = status["groups"].as_array();
+    let led_groups = groups.map(|groups| {
+        let led_groups = groups
             .iter()
-            .filter(|group| group["leader"] == seen["node"]);
-        format!("leads {} of {}", led.count(), groups.len())
+            .filter(|group| group["leader"] == status["node"]);
+        format!("leads {} of {}", led_groups.count(), groups.len())
     });
-    let connected = seen["connected"].as_array().map_or(0, Vec::len);
-    let days = seen["certificate_expires_seconds"]
+    let connected = status["connected"].as_array().map_or(0, Vec::len);
+    let days = status["certificate_expires_seconds"]
         .as_u64()
         .unwrap_or_default()
         / (24 * 3600);
-    let disk = (seen["disk_full"] == true).then(|| "disk full".to_owned());
-    let waited = seen["counts"]["disk_waiting_ns"]
+    let disk = (status["disk_full"] == true).then(|| "disk full".to_owned());
+    let waited = status["counts"]["disk_waiting_ns"]
         .as_u64()
         .map(std::time::Duration::from_nanos);
     let hung = waited.filter(|waited| waited.as_secs() >= DISK_HANGS_AFTER_SECONDS);
     let disk = disk.or(hung.map(|waited| format!("disk hangs for {} s", waited.as_secs())));
-    let list = |field: &str| seen[field].as_array().into_iter().flatten();
+    let list = |field: &str| status[field].as_array().into_iter().flatten();
     let differences = list("settings_differ").filter_map(|text| Some(text.as_str()?.to_owned()));
-    let awaited = list("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
-    let problems = disk.into_iter().chain(differences).chain(awaited);
+    let bootstrap_notes =
+        list("bootstrap_awaits").map(|node| format!("blank disk, waits for node {node}"));
+    let problems = disk.into_iter().chain(differences).chain(bootstrap_notes);
     let problems: Vec<_> = problems.chain(problem).collect();
     [
-        seen["node"].to_string(),
-        led.unwrap_or_else(|| log("role")),
+        status["node"].to_string(),
+        led_groups.unwrap_or_else(|| log("role")),
         log("epoch"),
         log("last"),
         log("commit"),
@@ -326,27 +337,33 @@ mod tests {
     /// two of three nodes are running, yet writes fail.
     #[test]
     fn a_member_that_does_not_vote_is_no_healthy_follower() {
-        let (with, without) = (json!([{ "node": 4 }]), json!([]));
-        let one = Members::of(vec![members(&with)], true);
-        let problem = one.problem(NodeId(4)).unwrap_or_default();
+        let (with_node_4, without_node_4) = (json!([{ "node": 4 }]), json!([]));
+        let single_group = Members::of(vec![members(&with_node_4)], true);
+        let problem = single_group.problem(NodeId(4)).unwrap_or_default();
         assert_eq!(problem, "does not vote: members --promote 4");
-        let hangs = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
-        assert_eq!(row(&hangs, None)[8], "disk hangs for 56 s");
-        let follows = json!({ "node": 4, "log": { "role": "follower" }, "disk_full": true });
-        let row = row(&follows, Some(problem));
+        let hung_disk = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
+        assert_eq!(row(&hung_disk, None)[8], "disk hangs for 56 s");
+        let follower = json!({ "node": 4, "log": { "role": "follower" }, "disk_full": true });
+        let row = row(&follower, Some(problem));
         assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");
-        assert_eq!(with_vote(follows, one.votes(NodeId(4)))["votes"], false);
         assert_eq!(
-            (one.problem(NodeId(1)), one.votes(NodeId(1))),
+            with_vote(follower, single_group.votes(NodeId(4)))["votes"],
+            false
+        );
+        assert_eq!(
+            (
+                single_group.problem(NodeId(1)),
+                single_group.votes(NodeId(1))
+            ),
             (None, Some(true))
         );
-        let vote = |seen: Value| with_vote(seen, one.votes(NodeId(1)))["votes"].take();
+        let vote = |status: Value| with_vote(status, single_group.votes(NodeId(1)))["votes"].take();
         let starts = json!({ "node": 1, "log": { "role": "follower" }, "members": null });
         assert_eq!(vote(starts), Value::Null, "its disk may be another one");
         let hosts = json!({ "node": 1, "log": null, "groups": [] });
         assert_eq!(vote(hosts), true);
 
-        let two = Members::of(vec![members(&with), members(&without)], true);
+        let two = Members::of(vec![members(&with_node_4), members(&without_node_4)], true);
         let problem = two.problem(NodeId(4)).unwrap_or_default();
         assert!(
             problem.starts_with("does not vote in 1 of 2 groups"),
@@ -359,23 +376,29 @@ mod tests {
             "index": 12, "voters": [{ "node": 1 }], "learners": [{ "node": 2 }],
         } });
         let first = newest([&first]).expect("it has members");
-        let mut second = members(&without);
+        let mut second = members(&without_node_4);
         second.left_out.extend([NodeId(2)]);
-        let rejoins = Members::of(vec![first, second], true);
-        let problem = rejoins.problem(NodeId(2)).unwrap_or_default();
+        let with_rejoining_node = Members::of(vec![first, second], true);
+        let problem = with_rejoining_node.problem(NodeId(2)).unwrap_or_default();
         assert!(
             problem.contains("in 2 of 2 groups") && problem.contains("--rejoin"),
             "{problem}"
         );
-        assert_eq!(rejoins.votes(NodeId(2)), Some(false));
+        assert_eq!(with_rejoining_node.votes(NodeId(2)), Some(false));
     }
 
     #[test]
     fn a_cluster_without_a_leader_is_no_healthy_one() {
-        let knows = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
-        let leaderless = |seen: &[Value]| leaderless(seen.iter()).unwrap_or_default();
-        assert_eq!(leaderless(&[knows(None), knows(None)]), "no node leads");
-        assert_eq!(leaderless(&[knows(None), knows(Some(2))]), "");
+        let status_with_leader = |leader: Option<u16>| json!({ "log": {}, "leader": leader });
+        let leaderless = |statuses: &[Value]| leaderless(statuses.iter()).unwrap_or_default();
+        assert_eq!(
+            leaderless(&[status_with_leader(None), status_with_leader(None)]),
+            "no node leads"
+        );
+        assert_eq!(
+            leaderless(&[status_with_leader(None), status_with_leader(Some(2))]),
+            ""
+        );
         assert_eq!(
             leaderless(&[json!({ "log": null, "leader": null })]),
             "",

@@ -31,8 +31,8 @@ pub(crate) fn kv<R: crate::Registry>(flags: &KvFlags) -> anyhow::Result<u8> {
     let value = flags.value.clone().map(Bytes::from);
     let result = reach::run(async {
         let config = Config::read(&flags.reach.config)?;
-        let place = place_of(&key, config.groups as usize);
-        let group = config.group_ids().nth(place).unwrap_or_default();
+        let group_index = place_of(&key, config.groups as usize);
+        let group = config.group_ids().nth(group_index).unwrap_or_default();
         let client = reach::client(&flags.reach)?;
         check_store::<R>(&flags.reach.config, &config, &client).await?;
         let client = client.group(group);
@@ -42,24 +42,26 @@ pub(crate) fn kv<R: crate::Registry>(flags: &KvFlags) -> anyhow::Result<u8> {
         }
     })?;
     match result {
-        Done::Read(None) => {
+        KvResult::Read(None) => {
             crate::output::eshowln!("problem: `{}` has no value", flags.key);
             return Ok(FAILED);
         }
-        Done::Read(Some(value)) => crate::output::showln!("{}", String::from_utf8_lossy(&value)),
-        Done::Written(name) => crate::output::showln!("written as {name}"),
+        KvResult::Read(Some(value)) => {
+            crate::output::showln!("{}", String::from_utf8_lossy(&value))
+        }
+        KvResult::Written(name) => crate::output::showln!("written as {name}"),
     }
     Ok(DONE)
 }
 
 /// The result of an operation.
-enum Done {
+enum KvResult {
     Read(Option<Bytes>),
     /// Holds the log entry or transaction that made the write.
     Written(String),
 }
 
-async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<Done> {
+async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<KvResult> {
     let result = match value {
         Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
         None => {
@@ -69,13 +71,15 @@ async fn of_one_log(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow
         }
     };
     match Outcome::decode(result).map_err(refused)? {
-        Outcome::Value { version, value, .. } => Ok(Done::Read((version.0 > 0).then_some(value))),
-        Outcome::Written { position, .. } => Ok(Done::Written(format!("entry {position}"))),
+        Outcome::Value { version, value, .. } => {
+            Ok(KvResult::Read((version.0 > 0).then_some(value)))
+        }
+        Outcome::Written { position, .. } => Ok(KvResult::Written(format!("entry {position}"))),
         other => Err(refusal(format!("an unexpected result: {other:?}"))),
     }
 }
 
-async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<Done> {
+async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow::Result<KvResult> {
     let writes = value.is_some();
     let operation = match value {
         Some(value) => store::Operation::Transact {
@@ -86,10 +90,10 @@ async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow:
     let result = call(client, kv::encode(&operation), writes).await?;
     match store::Outcome::decode(result).map_err(refused)? {
         store::Outcome::Values { mut items } => {
-            Ok(Done::Read(items.pop().and_then(|item| item.value)))
+            Ok(KvResult::Read(items.pop().and_then(|item| item.value)))
         }
         store::Outcome::Committed { transaction } => {
-            Ok(Done::Written(format!("transaction {transaction}")))
+            Ok(KvResult::Written(format!("transaction {transaction}")))
         }
         store::Outcome::Refused { reason } => {
             Err(refusal(format!("refused: {}", reason.escape_ascii())))
@@ -101,14 +105,14 @@ async fn of_shards(client: &Client, key: Bytes, value: Option<Bytes>) -> anyhow:
 async fn call(client: &Client, body: Bytes, writes: bool) -> anyhow::Result<Bytes> {
     let session = client.session(TIMEOUT).await;
     let mut session = session.map_err(|error| operator_error(error, false))?;
-    let called = session.call(body).await;
-    called.map_err(|error| operator_error(error, writes))
+    let result = session.call(body).await;
+    result.map_err(|error| operator_error(error, writes))
 }
 
 /// Rewords a session error for an operator. Its own message is meant for programs, which can retry
 /// within the session.
 fn operator_error(error: SessionError, has_written: bool) -> anyhow::Error {
-    let why = match error {
+    let reason = match error {
         SessionError::Unknown if has_written => {
             "no response in time; the value may have been written, or may still be".to_owned()
         }
@@ -126,7 +130,7 @@ fn operator_error(error: SessionError, has_written: bool) -> anyhow::Error {
         }
         error => return refused(error),
     };
-    refusal(format!("{why}: `inspect` shows whether a node leads"))
+    refusal(format!("{reason}: `inspect` shows whether a node leads"))
 }
 
 #[cfg(test)]
@@ -135,24 +139,27 @@ mod tests {
     use consensus_core::NodeId;
 
     #[test]
-    fn an_operator_is_told_whether_a_key_may_have_been_written() {
-        let said = |error, has_written| operator_error(error, has_written).to_string();
-        assert!(said(SessionError::Unknown, true).contains("may have been written"));
+    fn errors_report_whether_a_key_may_have_been_written() {
+        let message_for = |error, has_written| operator_error(error, has_written).to_string();
+        assert!(message_for(SessionError::Unknown, true).contains("may have been written"));
         let leaderless = SessionError::Refused(Refusal::NotLeader(None));
-        for nothing_written in [said(SessionError::Unknown, false), said(leaderless, true)] {
+        for nothing_written in [
+            message_for(SessionError::Unknown, false),
+            message_for(leaderless, true),
+        ] {
             assert!(nothing_written.starts_with("no response in time: `inspect`"));
         }
     }
 
-    /// One of three nodes runs, and the last one that was asked is down.
+    /// One of three nodes is running, and the last node that the client tried is down.
     #[test]
     fn a_node_that_is_down_does_not_stand_for_all() {
         let down = CallError::Unreachable {
             node: NodeId(3),
             reason: "no connection in time".to_owned(),
         };
-        let said = operator_error(SessionError::Unreachable(down), false).to_string();
-        assert!(said.starts_with("node 3 cannot be reached"), "{said}");
-        assert!(said.ends_with("`inspect` shows whether a node leads"));
+        let message = operator_error(SessionError::Unreachable(down), false).to_string();
+        assert!(message.starts_with("node 3 cannot be reached"), "{message}");
+        assert!(message.ends_with("`inspect` shows whether a node leads"));
     }
 }

@@ -24,18 +24,18 @@ use std::{
 ///
 /// # Errors
 /// A refusal if the cluster cannot be created.
-pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
+pub(crate) fn init<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     let (dir, hosts) = (&flags.directory, &flags.at.at);
     let name = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
-        let (name, known) = (&flags.algorithm, R::names().join(", "));
-        refusal(format!("algorithm `{name}` is not one of {known}"))
+        let (name, known_names) = (&flags.algorithm, R::names().join(", "));
+        refusal(format!("algorithm `{name}` is not one of {known_names}"))
     })?;
     if flags.shards.is_some() && name != SHARDED {
         return Err(refusal(format!(
             "--shards is for {SHARDED}; {name} has none"
         )));
     }
-    let places = places(hosts)?;
+    let addresses = socket_addresses(hosts)?;
     if dir.exists() {
         return Err(refusal(format!(
             "{} exists: a new cluster needs a directory of its own",
@@ -44,7 +44,7 @@ pub(crate) fn found<R: Registry>(flags: &FoundFlags) -> anyhow::Result<u8> {
     }
     // Finish despite a signal: a directory without node files would make a second attempt fail.
     let _signals = crate::interrupt::Handler::install()?;
-    let cluster = ClusterDir::open_or_create(dir, &places).map_err(refused)?;
+    let cluster = ClusterDir::open_or_create(dir, &addresses).map_err(refused)?;
     let shards = flags.shards.map(|shards| format!("shards = {shards}\n"));
     let settings = shards.unwrap_or_default() + initial_options(name);
     write_node_files(&cluster, dir, (name, &settings), hosts)?;
@@ -72,7 +72,7 @@ fn without_disks(cluster: &ClusterDir, dir: &Path, nodes: usize) -> anyhow::Resu
 ///
 /// # Errors
 /// A refusal if there are too many nodes, or two have the same address.
-pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
+pub(super) fn socket_addresses(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
     if hosts.len() > Members::MAX {
         let (count, max) = (hosts.len(), Members::MAX);
         return Err(refusal(format!(
@@ -84,8 +84,8 @@ pub(super) fn places(hosts: &[HostAddress]) -> anyhow::Result<Vec<SocketAddr>> {
         return Err(refusal(format!("--at names {twice} twice")));
     }
     let unresolved = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let places = hosts.iter().map(|host| host.socket().unwrap_or(unresolved));
-    Ok(places.collect())
+    let addresses = hosts.iter().map(|host| host.socket().unwrap_or(unresolved));
+    Ok(addresses.collect())
 }
 
 /// Writes the node files of a restored or recovered cluster with these groups, in ascending order,

@@ -2,7 +2,7 @@
 
 use super::{
     every_group::{Change, answer, ensure, lead},
-    membership::{ask, ask_all},
+    membership::{request_status, request_statuses},
     newcomer, reach,
 };
 use crate::{
@@ -47,45 +47,45 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             Some((config, _)) => groups(config, flags)?,
             None => vec![reach::service_group(&client, flags.group).await?],
         };
-        let place = |index: Index| match (flags.group, groups.len()) {
+        let log_position = |index: Index| match (flags.group, groups.len()) {
             (Some(group), _) => format!("in group {group} as of entry {index}"),
             (None, 1) => format!("as of entry {index}"),
             (None, _) => "in every group".to_owned(),
         };
-        let settled = |node| {
+        let mark_settled = |node| {
             if let Some((_, reach)) = &configured {
-                newcomer::settled(&reach.config, node);
+                newcomer::clear_attempt_marker(&reach.config, node);
             }
         };
-        let what = &flags.what;
-        let said = if let (Some(host), Some((_, reach))) = (&what.add, &configured) {
+        let action = &flags.what;
+        let message = if let (Some(host), Some((_, reach))) = (&action.add, &configured) {
             newcomer::add(&client, &groups, &reach.config, host, CHANGE_TIMEOUT).await?
-        } else if let Some(node) = what.promote {
+        } else if let Some(node) = action.promote {
             let done = promote(&client, &groups, NodeId(node)).await;
-            let place = place(done.map_err(refused)?);
-            settled(NodeId(node));
-            format!("node {node} votes {place}")
-        } else if let Some(node) = what.remove {
+            let log_position = log_position(done.map_err(refused)?);
+            mark_settled(NodeId(node));
+            format!("node {node} votes {log_position}")
+        } else if let Some(node) = action.remove {
             let change = Change::Remove(NodeId(node));
             let done = change_groups(&client, &groups, &change, REMOVE_TIMEOUT).await;
-            let place = place(done.map_err(refused)?);
-            settled(NodeId(node));
+            let log_position = log_position(done.map_err(refused)?);
+            mark_settled(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
-            let then = if flags.group.is_none() {
+            let next_step = if flags.group.is_none() {
                 ": stop it"
             } else {
                 ""
             };
-            format!("node {node} is gone {place}{then}")
-        } else if let (Some(moved), Some((config, reach))) = (&what.moved, &configured) {
+            format!("node {node} is gone {log_position}{next_step}")
+        } else if let (Some(moved), Some((config, reach))) = (&action.moved, &configured) {
             let done = readdress(&client, &groups, reach, config, moved).await;
-            let place = place(done.map_err(refused)?);
-            format!("node {} is at {} {place}", moved.node, moved.to)
+            let log_position = log_position(done.map_err(refused)?);
+            format!("node {} is at {} {log_position}", moved.node, moved.to)
         } else {
-            let led = lead(&client, groups[0], what.lead.map(NodeId), CHANGE_TIMEOUT).await;
-            format!("node {} leads", led.map_err(refused)?)
+            let transfer = lead(&client, groups[0], action.lead.map(NodeId), CHANGE_TIMEOUT).await;
+            format!("node {} leads", transfer.map_err(refused)?)
         };
-        crate::output::showln!("{said}");
+        crate::output::showln!("{message}");
         Ok(DONE)
     })
 }
@@ -95,11 +95,11 @@ pub(super) async fn change_groups(
     client: &Client,
     groups: &[GroupId],
     change: &Change,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<Index> {
     let progress = count_groups("members", groups.len());
     let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
-    (options.timeout, options.progress) = (within, &progress);
+    (options.timeout, options.progress) = (timeout, &progress);
     ensure(client, change, &options).await
 }
 
@@ -127,9 +127,11 @@ fn leave_to_service(flags: &MembersFlags) -> anyhow::Result<()> {
 async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Promote(node);
     let promoted = change_groups(client, groups, &change, PROGRESS_DELAY).await;
-    let waits = |answer: ManageError| answer.is_transient() || answer == ManageError::Unknown;
+    let should_retry = |manage_error: ManageError| {
+        manage_error.is_transient() || manage_error == ManageError::Unknown
+    };
     match promoted {
-        Err(error) if answer(&error).is_some_and(waits) => {
+        Err(error) if answer(&error).is_some_and(should_retry) => {
             crate::output::eshowln!(
                 "waiting up to ten minutes for node {node} to catch up; start it if it is not \
                  running"
@@ -139,7 +141,7 @@ async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::R
                 never = report_catch_up(client, groups, node) => match never {},
             }
         }
-        ended => ended,
+        result => result,
     }
 }
 
@@ -151,7 +153,7 @@ async fn report_catch_up(client: &Client, groups: &[GroupId], node: NodeId) -> I
     let group = client.group(*group);
     let activity = Activity::begin("members", format_args!("waiting for node {node}"));
     loop {
-        let statuses = ask_all(&group, group.nodes()).await;
+        let statuses = request_statuses(&group, group.nodes()).await;
         activity.step(catch_up(statuses.values().flatten(), node));
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -195,8 +197,8 @@ async fn readdress(
             "node {node} is an initial member: change the address in its `[[peer]]` in every node's file, and send them SIGHUP"
         )));
     }
-    let there = reach::client_of(reach, config, [(*node, to.clone())].into())?;
-    match ask(&there, *node).await {
+    let new_address_client = reach::client_of(reach, config, [(*node, to.clone())].into())?;
+    match request_status(&new_address_client, *node).await {
         // The node may be the leader, and the groups still report its old address.
         Ok(_) => client.set_host(*node, to.clone()),
         Err(error) if is_another(&error) => {
@@ -240,7 +242,7 @@ fn is_another(error: &CallError) -> bool {
 fn groups(config: &Config, flags: &MembersFlags) -> anyhow::Result<Vec<GroupId>> {
     match (flags.group, flags.what.lead) {
         (None, None) => Ok(config.group_ids().collect()),
-        (named, _) => Ok(vec![reach::group(config, named)?]),
+        (requested, _) => Ok(vec![reach::group(config, requested)?]),
     }
 }
 

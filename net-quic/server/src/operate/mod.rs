@@ -21,7 +21,7 @@ pub(crate) use backup::{backup, restore};
 pub(crate) use checksum::checksum;
 pub(crate) use inspect::inspect;
 pub(crate) use kv::kv;
-pub(crate) use layout::found;
+pub(crate) use layout::init;
 pub(crate) use members::members;
 pub use newcomer::add as add_member;
 pub(crate) use reach::run;

@@ -36,34 +36,39 @@ pub async fn add(
     groups: &[GroupId],
     config_file: &Path,
     host: &HostAddress,
-    within: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<String> {
     let directory = config_file.parent().unwrap_or(Path::new(""));
     let authority = ClusterCa::load(directory).map_err(refused)?;
     let config = Config::read(config_file)?;
     let members = members_of_each(client, groups).await?;
-    if let Some((number, known)) = reached_at(host, &config, &members).next() {
+    if let Some((number, member_info)) = reached_at(host, &config, &members).next() {
         if config.listed().contains_key(number) {
             return Err(refusal(format!(
                 "node {number} has the address {host}: name another, or remove that node first, with `--remove {number}`"
             )));
         }
         let newcomer = Newcomer::new(*number, directory);
-        let disk = newcomer.disk(known).ok_or_else(|| {
+        let disk = newcomer.disk(member_info).ok_or_else(|| {
             refusal(format!(
                 "node {number} has the address {host}, and {} is not its file: remove that node first, with `--remove \
                  {number}`",
                 newcomer.config.display()
             ))
         })?;
-        let votes = |group: &Membership| group.members.get(number).is_some_and(|known| known.votes);
+        let votes = |group: &Membership| {
+            group
+                .members
+                .get(number)
+                .is_some_and(|member_info| member_info.votes)
+        };
         if members.iter().all(votes) {
             return Ok(format!(
                 "node {number} has the address {host}, and votes already"
             ));
         }
         let add = Change::Add(member_at(*number, disk, host));
-        let added = change_groups(client, groups, &add, within).await;
+        let added = change_groups(client, groups, &add, timeout).await;
         let added = added.map_err(|error| refusal(newcomer.undecided(&error)))?;
         return Ok(newcomer.finish_added(groups, added, config_file));
     }
@@ -84,13 +89,14 @@ pub async fn add(
         None => newcomer.make(&authority, &config, directory, host, &attempt)?,
     };
     let member = member_at(newcomer.number, disk, host);
-    match change_groups(client, groups, &Change::Add(member.clone()), within).await {
+    match change_groups(client, groups, &Change::Add(member.clone()), timeout).await {
         Ok(index) => Ok(newcomer.finish_added(groups, index, config_file)),
         Err(error) if answer(&error) == Some(ManageError::Impossible) => {
             // Earlier groups may already have added the node, so undo that.
-            if let Err(left) = withdraw(client, groups, member, within).await {
-                let (error, left) = (newcomer.undecided(&error), one_line(&left));
-                return Err(refusal(format!("{error} ({left})")));
+            if let Err(withdraw_error) = withdraw(client, groups, member, timeout).await {
+                let (error, withdraw_error) =
+                    (newcomer.undecided(&error), one_line(&withdraw_error));
+                return Err(refusal(format!("{error} ({withdraw_error})")));
             }
             newcomer.forget();
             Err(refusal(format!(
@@ -118,7 +124,7 @@ fn attempt(host: &HostAddress, groups: &[Membership]) -> String {
 
 /// Removes a node's marker of an interrupted attempt, because the groups have changed its
 /// membership since.
-pub(super) fn settled(config_file: &Path, node: NodeId) {
+pub(super) fn clear_attempt_marker(config_file: &Path, node: NodeId) {
     let directory = config_file.parent().unwrap_or(Path::new(""));
     let _ = fs::remove_file(Newcomer::new(node, directory).marker);
 }
@@ -146,9 +152,11 @@ pub(super) fn reached_at<'a>(
     config: &Config,
     groups: &'a [Membership],
 ) -> impl Iterator<Item = (&'a NodeId, &'a MemberInfo)> {
-    let listed = config.listed();
+    let listed_addresses = config.listed();
     let all = groups.iter().flat_map(|group| &group.members);
-    all.filter(move |(node, known)| listed.get(*node).or(known.address.as_ref()) == Some(host))
+    all.filter(move |(node, member_info)| {
+        listed_addresses.get(*node).or(member_info.address.as_ref()) == Some(host)
+    })
 }
 
 /// A new node and its files.
@@ -175,9 +183,9 @@ impl Newcomer {
 
     /// The disk ID of a node that an earlier command created here. `None` if the group lists a
     /// different disk.
-    fn disk(&self, known: &MemberInfo) -> Option<DiskId> {
+    fn disk(&self, member_info: &MemberInfo) -> Option<DiskId> {
         let disk = Config::read(&self.config).ok()?.disk?.0;
-        (known.disk == Some(disk)).then_some(disk)
+        (member_info.disk == Some(disk)).then_some(disk)
     }
 
     /// The disk ID of a node created by an earlier command with the same [`attempt`], interrupted
@@ -186,8 +194,8 @@ impl Newcomer {
     fn resumable_disk(&self, attempt: &str) -> Option<DiskId> {
         let marker = fs::read_to_string(&self.marker).ok()?;
         let disk = Config::read(&self.config).ok()?.disk?.0;
-        let found = wal::inspect(&self.data).ok()?;
-        let is_unused = found.disk == disk && found.boot == Boot::default();
+        let inspection = wal::inspect(&self.data).ok()?;
+        let is_unused = inspection.disk == disk && inspection.boot == Boot::default();
         (marker == attempt && is_unused).then_some(disk)
     }
 
@@ -201,18 +209,18 @@ impl Newcomer {
         attempt: &str,
     ) -> anyhow::Result<DiskId> {
         self.claim()?;
-        let made = self.write(authority, config, directory, host, attempt);
-        if made.is_err() {
+        let created = self.write(authority, config, directory, host, attempt);
+        if created.is_err() {
             self.forget();
         }
-        made
+        created
     }
 
     /// Claims the node ID by creating its data directory. If that exists, it and the ID's other
     /// files belong to someone else.
     fn claim(&self) -> anyhow::Result<()> {
-        let made = fs::DirBuilder::new().mode(0o700).create(&self.data);
-        made.map_err(|error| {
+        let created = fs::DirBuilder::new().mode(0o700).create(&self.data);
+        created.map_err(|error| {
             let data = self.data.display();
             refusal(match error.kind() {
                 io::ErrorKind::AlreadyExists => format!(
@@ -351,8 +359,8 @@ mod tests {
     fn existing_files_for_the_same_node_id_are_kept() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().join("cluster");
-        let founder = "127.0.0.1:1".parse().expect("it is an address");
-        ClusterDir::open_or_create(&directory, &[founder]).expect("it is new");
+        let initial_address = "127.0.0.1:1".parse().expect("it is an address");
+        ClusterDir::open_or_create(&directory, &[initial_address]).expect("it is new");
         let authority = ClusterCa::load(&directory).expect("it was made");
         let host = "127.0.0.1:4".parse().expect("it can be reached");
         let newcomer = Newcomer::new(NodeId(4), &directory);
@@ -382,8 +390,8 @@ mod tests {
     fn an_add_that_was_interrupted_before_any_group_knew_the_node_resumes() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let directory = dir.path().join("cluster");
-        let founder = "127.0.0.1:1".parse().expect("it is an address");
-        ClusterDir::open_or_create(&directory, &[founder]).expect("it is new");
+        let initial_address = "127.0.0.1:1".parse().expect("it is an address");
+        ClusterDir::open_or_create(&directory, &[initial_address]).expect("it is new");
         let authority = ClusterCa::load(&directory).expect("it was made");
         let [host, other] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
         let members = |index: u64| {
@@ -393,14 +401,14 @@ mod tests {
         let first = attempt(&host, &members(7));
         let newcomer = Newcomer::new(NodeId(4), &directory);
         assert_eq!(newcomer.resumable_disk(&first), None);
-        let made = newcomer.make(&authority, &config(), &directory, &host, &first);
-        let disk = made.expect("nothing is in its way");
+        let created = newcomer.make(&authority, &config(), &directory, &host, &first);
+        let disk = created.expect("nothing is in its way");
         let marker = |host, index| newcomer.resumable_disk(&attempt(host, &members(index)));
         assert_eq!(marker(&host, 7), Some(disk));
         assert_eq!(marker(&other, 7), None, "another command makes it");
         // The node may have been added, voted on another machine, and been removed.
         assert_eq!(marker(&host, 9), None);
-        settled(&newcomer.config, NodeId(4));
+        clear_attempt_marker(&newcomer.config, NodeId(4));
         assert_eq!(marker(&host, 7), None);
     }
 
@@ -414,14 +422,17 @@ mod tests {
             { "node": 4, "disk": "08", "address": "10.0.0.4:1" },
         ] } });
         let members = [newest([&status]).expect("it has members")];
-        let at = |host: &str| {
+        let node_at = |host: &str| {
             let host = host.parse().expect("it can be reached");
-            let mut found = reached_at(&host, &config, &members);
-            found.next().map(|(node, _)| node.0)
+            let mut matches = reached_at(&host, &config, &members);
+            matches.next().map(|(node, _)| node.0)
         };
-        assert_eq!(at("10.0.0.1:1"), Some(1));
-        assert_eq!(at("10.0.0.2:1"), None);
-        assert_eq!((at("10.0.0.3:1"), at("10.0.0.3:2")), (None, Some(3)));
-        assert_eq!(at("10.0.0.4:1"), Some(4));
+        assert_eq!(node_at("10.0.0.1:1"), Some(1));
+        assert_eq!(node_at("10.0.0.2:1"), None);
+        assert_eq!(
+            (node_at("10.0.0.3:1"), node_at("10.0.0.3:2")),
+            (None, Some(3))
+        );
+        assert_eq!(node_at("10.0.0.4:1"), Some(4));
     }
 }

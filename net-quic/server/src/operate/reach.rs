@@ -1,7 +1,7 @@
 //! Connects an operator to a cluster, using either a node's configuration and the operator
 //! certificate, or the directory of a service's `ClusterDir`.
 
-use super::membership::ask;
+use super::membership::request_status;
 use crate::{
     exit_status::{refusal, refused},
     flags::{NodeAt, Nodes, Reach},
@@ -32,14 +32,14 @@ pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
 ///
 /// # Errors
 /// A refusal when a file cannot be read.
-pub(super) fn service(directory: &Path, at: &[NodeAt]) -> anyhow::Result<Client> {
+pub(super) fn service(directory: &Path, addresses: &[NodeAt]) -> anyhow::Result<Client> {
     // Checked here, in order to name the files that an operator needs.
     let authority = directory.join("ca.pem");
-    let is_there = authority.try_exists().map_err(|error| {
+    let exists = authority.try_exists().map_err(|error| {
         // The directory belongs to the service's user, and others may lack access.
         refusal(format!("cannot read {}: {error}", authority.display()))
     })?;
-    if !is_there {
+    if !exists {
         return Err(refusal(format!(
             "{} holds no cluster: give the directory of the service's `ClusterDir`, or a copy of its ca.pem, \
              operator.pem and operator.key",
@@ -49,18 +49,18 @@ pub(super) fn service(directory: &Path, at: &[NodeAt]) -> anyhow::Result<Client>
     // Set the addresses afterwards, because `open` does not accept host names.
     let cluster = ClusterDir::open(directory, &[]).map_err(refused)?;
     let client = cluster.operator().map_err(refused)?;
-    for (node, host) in numbered(at) {
+    for (node, host) in numbered(addresses) {
         client.set_host(node, host);
     }
     Ok(client)
 }
 
 /// A service's nodes by ID. Initial members are numbered in list order.
-fn numbered(at: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
+fn numbered(addresses: &[NodeAt]) -> BTreeMap<NodeId, HostAddress> {
     let mut initial_members = (1..).map(NodeId);
-    let hosts = at.iter().filter_map(|place| {
-        let node = place.node.or_else(|| initial_members.next())?;
-        Some((node, place.host.clone()))
+    let hosts = addresses.iter().filter_map(|entry| {
+        let node = entry.node.or_else(|| initial_members.next())?;
+        Some((node, entry.host.clone()))
     });
     hosts.collect()
 }
@@ -83,8 +83,8 @@ pub(super) fn client_of(
     config: &Config,
     hosts: BTreeMap<NodeId, HostAddress>,
 ) -> anyhow::Result<Client> {
-    let beside = config.identity.authority.parent().unwrap_or(Path::new(""));
-    let directory = reach.operator.as_deref().unwrap_or(beside);
+    let certificate_dir = config.identity.authority.parent().unwrap_or(Path::new(""));
+    let directory = reach.operator.as_deref().unwrap_or(certificate_dir);
     let identity = config.identity.operator(directory);
     let client = Client::connect_to(hosts, &identity.map_err(refused)?, Limits::default(), None);
     client.map_err(refused)
@@ -94,11 +94,13 @@ pub(super) fn client_of(
 ///
 /// # Errors
 /// A refusal when the nodes do not have it, or have several and none is named.
-pub(super) fn group(config: &Config, named: Option<u32>) -> anyhow::Result<GroupId> {
+pub(super) fn group(config: &Config, requested: Option<u32>) -> anyhow::Result<GroupId> {
     let groups = config.groups;
-    match named.map(GroupId) {
+    match requested.map(GroupId) {
         None if groups == 1 => Ok(GroupId::default()),
-        Some(named) if config.group_ids().any(|known| known == named) => Ok(named),
+        Some(requested) if config.group_ids().any(|configured| configured == requested) => {
+            Ok(requested)
+        }
         _ if groups == 1 => Err(refusal(
             "--group is for nodes with several groups; these have one",
         )),
@@ -112,12 +114,15 @@ pub(super) fn group(config: &Config, named: Option<u32>) -> anyhow::Result<Group
 ///
 /// # Errors
 /// A refusal when they have several and none is named.
-pub(super) async fn service_group(client: &Client, named: Option<u32>) -> anyhow::Result<GroupId> {
-    if let Some(named) = named {
-        return Ok(GroupId(named));
+pub(super) async fn service_group(
+    client: &Client,
+    requested: Option<u32>,
+) -> anyhow::Result<GroupId> {
+    if let Some(requested) = requested {
+        return Ok(GroupId(requested));
     }
     for node in client.nodes() {
-        let Ok(status) = ask(client, node).await else {
+        let Ok(status) = request_status(client, node).await else {
             continue;
         };
         // Only a host without the default group 0 lists its groups.
@@ -161,31 +166,34 @@ mod tests {
 
     #[test]
     fn initial_members_of_a_service_are_numbered_in_order_and_others_by_name() {
-        let at = ["db1:1", "4=db4:1", "db2:1"].map(|text| text.parse::<NodeAt>());
-        let at: Result<Vec<_>, _> = at.into_iter().collect();
-        let hosts = numbered(&at.expect("they can be reached"));
-        let hosts: Vec<_> = hosts.iter().map(|(n, at)| format!("{n} {at}")).collect();
+        let addresses = ["db1:1", "4=db4:1", "db2:1"].map(|text| text.parse::<NodeAt>());
+        let addresses: Result<Vec<_>, _> = addresses.into_iter().collect();
+        let hosts = numbered(&addresses.expect("they can be reached"));
+        let hosts: Vec<_> = hosts
+            .iter()
+            .map(|(n, address)| format!("{n} {address}"))
+            .collect();
         assert_eq!(hosts, ["1 db1:1", "2 db2:1", "4 db4:1"]);
     }
 
     #[test]
     fn a_result_does_not_wait_for_a_name_server() {
-        let (answer, question) = mpsc::channel::<()>();
+        let (sender, question) = mpsc::channel::<()>();
         let has_ended = Arc::new(AtomicBool::new(false));
-        let ended = Arc::clone(&has_ended);
+        let ended_flag = Arc::clone(&has_ended);
         let done = run(async {
-            let (begins, begun) = oneshot::channel();
+            let (started_tx, started_rx) = oneshot::channel();
             // This is how tokio resolves a name.
             drop(spawn_blocking(move || {
-                let _ = begins.send(());
+                let _ = started_tx.send(());
                 let _ = question.recv_timeout(Duration::from_secs(20));
-                ended.store(true, SeqCst);
+                ended_flag.store(true, SeqCst);
             }));
-            begun.await?;
+            started_rx.await?;
             Ok(())
         });
         assert!(done.is_ok());
         assert!(!has_ended.load(SeqCst), "the command has waited for it");
-        drop(answer);
+        drop(sender);
     }
 }

@@ -39,28 +39,28 @@ use std::{
 /// # Errors
 /// A refusal if a survivor cannot be read, or the data loss was not accepted.
 pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
-    let places = layout::places(&flags.at)?;
+    let addresses = layout::socket_addresses(&flags.at)?;
     let mut attempt = Attempt {
         flags,
-        places: &places,
-        named: protocol(&flags.survivors)?,
+        addresses: &addresses,
+        requested_algorithm: protocol(&flags.survivors)?,
         result: None,
     };
-    if attempt.named.as_deref() == Some(Paxos::NAME) {
-        attempt.result = Some((Paxos::NAME, recover_registers::recover(flags, &places)));
+    if attempt.requested_algorithm.as_deref() == Some(Paxos::NAME) {
+        attempt.result = Some((Paxos::NAME, recover_registers::recover(flags, &addresses)));
     } else {
         R::each(&mut attempt);
     }
-    let (name, founded) = attempt.result.ok_or_else(|| {
+    let (name, created) = attempt.result.ok_or_else(|| {
         refusal("these directories do not belong to Paxos or to any known protocol with a replicated log")
     })?;
-    if let Err(error) = &founded
+    if let Err(error) = &created
         && let Some(RecoveryError::Stopped) = error.downcast_ref()
     {
         return Ok(INTERRUPTED);
     }
-    if let (Some((cluster, groups)), Some(into)) = (founded?, &flags.into) {
-        layout::finish_with_groups(&cluster, into, (name, &groups), &flags.at)?;
+    if let (Some((cluster, groups)), Some(destination)) = (created?, &flags.into) {
+        layout::finish_with_groups(&cluster, destination, (name, &groups), &flags.at)?;
     }
     Ok(DONE)
 }
@@ -81,11 +81,11 @@ fn protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
             .map(|entry| entry.path())
             .filter(|path| path.is_dir());
         for group in iter::once(dir.clone()).chain(groups) {
-            let founding = match Founding::read(&RealFileSystem, &group) {
+            let bootstrap_record = match Founding::read(&RealFileSystem, &group) {
                 Err(error) if is_corruption(&error) => None,
-                founding => founding.map_err(refused)?,
+                bootstrap_record => bootstrap_record.map_err(refused)?,
             };
-            match founding.and_then(|founding| founding.protocol) {
+            match bootstrap_record.and_then(|bootstrap_record| bootstrap_record.protocol) {
                 Some(name) if name == sharded::NAME => {
                     return Err(refused(RecoveryError::Shards(dir.clone())));
                 }
@@ -102,21 +102,24 @@ pub(super) type Recovered = (ClusterDir, Vec<GroupId>);
 
 struct Attempt<'a> {
     flags: &'a RecoverFlags,
-    places: &'a [SocketAddr],
-    named: Option<String>,
+    addresses: &'a [SocketAddr],
+    requested_algorithm: Option<String>,
     result: Option<(&'static str, anyhow::Result<Option<Recovered>>)>,
 }
 
 impl Visitor for Attempt<'_> {
     fn visit<A: Runnable>(&mut self) {
-        let is_named = self.named.as_ref().is_none_or(|name| name == A::NAME);
-        if self.result.is_some() || !is_named || A::CONTRACT != Contract::ReplicatedLog {
+        let is_selected = self
+            .requested_algorithm
+            .as_ref()
+            .is_none_or(|name| name == A::NAME);
+        if self.result.is_some() || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
             return;
         }
-        let (flags, places, dirs) = (self.flags, self.places, &self.flags.survivors);
+        let (flags, addresses, dirs) = (self.flags, self.addresses, &self.flags.survivors);
         let activity = Activity::begin("recover", "reading the surviving data directories");
         let single = (!dirs.iter().any(|dir| recover_groups::has_groups(dir)))
-            .then(|| read::<A>(dirs, self.named.is_some()));
+            .then(|| read::<A>(dirs, self.requested_algorithm.is_some()));
         let read = match single {
             // A copy without subdirectories shows its groups only in the log.
             None | Some(Err(RecoveryError::MoreGroups { .. })) => {
@@ -126,25 +129,26 @@ impl Visitor for Attempt<'_> {
         };
         drop(activity);
         // If no directory names a protocol, another one may be able to decode these records.
-        if matches!(read, Err(RecoveryError::Records { .. })) && self.named.is_none() {
+        if matches!(read, Err(RecoveryError::Records { .. })) && self.requested_algorithm.is_none()
+        {
             return;
         }
-        let founded = read.map_err(unread).and_then(|read| match read {
+        let created = read.map_err(unread).and_then(|read| match read {
             Survivors::Single(read) => {
                 report_damage(&read, flags.into.is_some())?;
                 report(&read.survivors)?;
                 create::<A>(
                     flags,
-                    places,
+                    addresses,
                     vec![GroupId::default()],
                     Source::Survivors(&read.survivors),
                 )
             }
             Survivors::Hosts(read) => {
-                create::<A>(flags, places, read.report()?, Source::Hosts(&read.hosts))
+                create::<A>(flags, addresses, read.report()?, Source::Hosts(&read.hosts))
             }
         });
-        self.result = Some((A::NAME, founded));
+        self.result = Some((A::NAME, created));
     }
 }
 
@@ -160,7 +164,7 @@ pub(super) fn create<A: Runnable>(
     groups: Vec<GroupId>,
     source: Source<'_>,
 ) -> anyhow::Result<Option<Recovered>> {
-    let Some(into) = &flags.into else {
+    let Some(destination) = &flags.into else {
         return Ok(None);
     };
     let is_lossless = matches!(source, Source::Registers(survivors) if survivors.is_quorum());
@@ -169,11 +173,11 @@ pub(super) fn create<A: Runnable>(
             "nothing was written: add --accept-loss to create a new cluster without the entries that may be lost",
         ));
     }
-    let step = format!("writing the data directories in {}", into.display());
+    let step = format!("writing the data directories in {}", destination.display());
     let _activity = Activity::begin("recover", step);
     let created = interrupt::stoppable(|stopped| {
         let options = RecoveryOptions::default().with_cancellation(stopped);
-        recovery::create_cluster::<A>(source, into, addresses, options.without_quorum())
+        recovery::create_cluster::<A>(source, destination, addresses, options.without_quorum())
     });
     match created? {
         Ok(cluster) => Ok(Some((cluster, groups))),
@@ -206,25 +210,25 @@ struct Read {
 fn read<A: Runnable>(dirs: &[PathBuf], is_named: bool) -> Result<Read, RecoveryError> {
     let mut read = Read::default();
     for dir in dirs {
-        let shown = dir.display();
+        let display_path = dir.display();
         let line = match Survivor::read::<A>(dir) {
             Ok(survivor) => {
                 read.survivors.push(survivor);
                 continue;
             }
             Err(RecoveryError::Snapshot(error)) => format!(
-                "left out: {shown}, because its log depends on a damaged snapshot: {}",
+                "left out: {display_path}, because its log depends on a damaged snapshot: {}",
                 error.problem()
             ),
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {
-                let why = advice(one_line(&error.into()), false);
+                let reason = advice(one_line(&error.into()), false);
                 match Survivor::read_damaged::<A>(dir) {
                     Ok(survivor) if survivor.last() > Index::ZERO => {
                         read.survivors.push(survivor);
-                        format!("{shown} counts up to the damage in its log: {why}")
+                        format!("{display_path} counts up to the damage in its log: {reason}")
                     }
                     Err(error @ RecoveryError::Records { .. }) if !is_named => return Err(error),
-                    _ => format!("left out: {shown}, because its log is damaged: {why}"),
+                    _ => format!("left out: {display_path}, because its log is damaged: {reason}"),
                 }
             }
             Err(error) => return Err(error),
@@ -257,7 +261,7 @@ pub(super) fn is_corruption(error: &OpenError) -> bool {
 ///
 /// # Errors
 /// A refusal if no survivor is usable, or the new cluster would have less data than that snapshot.
-fn report_damage(read: &Read, creates: bool) -> anyhow::Result<()> {
+fn report_damage(read: &Read, will_create: bool) -> anyhow::Result<()> {
     for line in &read.damage {
         crate::output::showln!("{line}");
     }
@@ -265,19 +269,20 @@ fn report_damage(read: &Read, creates: bool) -> anyhow::Result<()> {
     let best = Survivor::best(&read.survivors);
     let snapshots = read.snapshots.iter();
     let newest = snapshots.max_by_key(|snapshot| snapshot.manifest().index);
-    let lacks = |snapshot: &&Backup| best.is_none_or(|best| !best.covers(snapshot.manifest()));
-    let newest = newest.filter(lacks);
-    let way = newest.map(|snapshot| {
+    let is_uncovered =
+        |snapshot: &&Backup| best.is_none_or(|best| !best.covers(snapshot.manifest()));
+    let newest = newest.filter(is_uncovered);
+    let remedy = newest.map(|snapshot| {
         let (file, last) = (snapshot.file().display(), snapshot.manifest().index);
         format!(
             "the whole state at entry {last} is left in {file}: create a new cluster from it, without the later entries, with \
              `{program} restore {file} DIR --at HOST:PORT,…`, or on a backup that is newer"
         )
     });
-    match way {
-        Some(way) if creates || best.is_none() => Err(refusal(way)),
-        Some(way) => {
-            crate::output::showln!("{way}");
+    match remedy {
+        Some(remedy) if will_create || best.is_none() => Err(refusal(remedy)),
+        Some(remedy) => {
+            crate::output::showln!("{remedy}");
             Ok(())
         }
         None if best.is_none() && !read.damage.is_empty() => Err(refusal(format!(
@@ -324,17 +329,17 @@ fn report(survivors: &[Survivor]) -> anyhow::Result<()> {
 /// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node
 /// and whether it is corrupt.
 pub(super) fn start_instead(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
-    let (damaged, whole): (Vec<_>, Vec<_>) = directories.partition(|(_, is_damaged)| *is_damaged);
+    let (damaged, intact): (Vec<_>, Vec<_>) = directories.partition(|(_, is_damaged)| *is_damaged);
     // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
-    let nodes: BTreeSet<_> = whole.into_iter().map(|(node, _)| node).collect();
-    let these = match damaged.is_empty() {
+    let nodes: BTreeSet<_> = intact.into_iter().map(|(node, _)| node).collect();
+    let subject = match damaged.is_empty() {
         true => "these",
         false => "the undamaged",
     };
     // The advice is conditional, because a removed node's directory and an old copy are intact too.
     (nodes.len() > 1).then(|| {
         format!(
-            "if {these} {} nodes are a majority of the current members, and these are their latest \
+            "if {subject} {} nodes are a majority of the current members, and these are their latest \
              directories, start them instead: then nothing is lost",
             nodes.len()
         )
@@ -360,7 +365,8 @@ mod tests {
         assert!(message.starts_with("if the undamaged 2 nodes"), "{message}");
     }
 
-    /// That advice is for starting a node, and is dangerous while the quorum is lost.
+    /// Formatting and rejoining are remedies for a failed start. Both are dangerous while the
+    /// quorum is lost.
     #[test]
     fn no_directory_comes_with_the_advice_to_format_it_or_to_rejoin() {
         let message = |error: OpenError| unread(error.into()).to_string();

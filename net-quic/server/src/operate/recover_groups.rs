@@ -36,20 +36,23 @@ pub(super) struct Read {
 pub(super) fn read<A: Runnable>(dirs: &[PathBuf]) -> Result<Read, RecoveryError> {
     let mut read = Read::default();
     for dir in dirs {
-        let shown = dir.display();
+        let display_path = dir.display();
         match read_number(dir) {
             Ok(number) => read.configured = read.configured.max(number),
             Err(error) => read.damage.push(one_line(&error)),
         }
         match HostSurvivor::read_damaged::<A>(dir) {
             Ok(host) => {
-                let line = |why: &String| format!("{shown} counts only where it is intact: {why}");
+                let line = |reason: &String| {
+                    format!("{display_path} counts only where it is intact: {reason}")
+                };
                 read.damage.extend(host.damage().iter().map(line));
                 read.hosts.push(host);
             }
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {
-                let why = one_line(&error.into());
-                let line = format!("left out: {shown}, because its log is damaged: {why}");
+                let reason = one_line(&error.into());
+                let line =
+                    format!("left out: {display_path}, because its log is damaged: {reason}");
                 read.damage.push(line);
             }
             Err(error) => return Err(error),

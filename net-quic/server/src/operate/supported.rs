@@ -13,15 +13,15 @@ use serde_json::Value;
 
 /// `None` if this program does not have the algorithm.
 fn contract<R: Registry>(algorithm: &str) -> Option<Contract> {
-    struct Found(Option<Contract>);
-    impl Visitor for Found {
+    struct ContractVisitor(Option<Contract>);
+    impl Visitor for ContractVisitor {
         fn visit<A: Runnable>(&mut self) {
             self.0 = Some(A::CONTRACT);
         }
     }
-    let mut found = Found(None);
-    R::named(names::known(algorithm, &R::names())?, &mut found);
-    found.0
+    let mut visitor = ContractVisitor(None);
+    R::named(names::known(algorithm, &R::names())?, &mut visitor);
+    visitor.0
 }
 
 /// Whether the algorithm is known to have fixed members, and so cannot readmit a node.

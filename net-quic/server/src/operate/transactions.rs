@@ -1,7 +1,7 @@
 //! `consensus-node transactions`: lists the in-doubt transactions of a cluster's participants, and
 //! makes heuristic decisions.
 
-use super::{membership::ask, reach, supported};
+use super::{membership::request_status, reach, supported};
 use crate::{
     exit_status::{DONE, FAILED, refusal, refused},
     flags::{Settlement, TransactionsFlags},
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A participant's in-doubt transactions, each with the nodes that know or can decide its outcome.
-type Listed = Result<Vec<(Transaction, Vec<NodeId>)>, CallError>;
+type InDoubtListing = Result<Vec<(Transaction, Vec<NodeId>)>, CallError>;
 
 /// Runs `transactions`.
 ///
@@ -44,34 +44,34 @@ pub(crate) fn transactions<R: Registry>(flags: &TransactionsFlags) -> anyhow::Re
 
 /// Fails if the node runs an algorithm whose transactions an operator cannot manage.
 async fn check_algorithm<R: Registry>(client: &Client, node: NodeId) -> Result<(), CallError> {
-    supported::transactions::<R>(&ask(client, node).await?).map_err(CallError::Denied)
+    supported::transactions::<R>(&request_status(client, node).await?).map_err(CallError::Denied)
 }
 
 /// Queries all nodes concurrently. A node that only coordinates lists nothing.
-async fn list<R: Registry>(client: &Client) -> BTreeMap<NodeId, Listed> {
-    let mut asked = JoinSet::new();
+async fn list<R: Registry>(client: &Client) -> BTreeMap<NodeId, InDoubtListing> {
+    let mut requests = JoinSet::new();
     for node in client.nodes() {
         let transactions = client.transactions(node).with_timeout(REQUEST_TIMEOUT);
         let client = client.clone();
-        asked.spawn(async move {
+        requests.spawn(async move {
             match check_algorithm::<R>(&client, node).await {
                 Ok(()) => (node, transactions.in_doubt(node).await),
                 Err(error) => (node, Err(error)),
             }
         });
     }
-    asked.join_all().await.into_iter().collect()
+    requests.join_all().await.into_iter().collect()
 }
 
-fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
+fn show(listings: &BTreeMap<NodeId, InDoubtListing>, is_json: bool) -> anyhow::Result<u8> {
     let mut all = Map::new();
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(["node", "transaction", "ended by"]);
     let mut is_healthy = true;
-    for (node, listed) in found {
-        let listed = match listed {
-            Ok(listed) => listed,
+    for (node, listing) in listings {
+        let listing = match listing {
+            Ok(listing) => listing,
             Err(error) => {
                 crate::output::eshowln!("problem: node {node}: {error}");
                 is_healthy = false;
@@ -79,7 +79,7 @@ fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
                 continue;
             }
         };
-        for (transaction, deciders) in listed {
+        for (transaction, deciders) in listing {
             is_healthy &= !deciders.is_empty();
             table.add_row([
                 node.to_string(),
@@ -87,14 +87,14 @@ fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
                 ended_by(deciders),
             ]);
         }
-        let listed = listed.iter().map(|(transaction, deciders)| {
+        let listing = listing.iter().map(|(transaction, deciders)| {
             let deciders: Vec<_> = deciders.iter().map(|node| node.0).collect();
             json!({ "transaction": transaction.to_string(), "ended_by": deciders })
         });
-        all.insert(node.to_string(), listed.collect());
+        all.insert(node.to_string(), listing.collect());
     }
     // The nodes may be running and reject the query.
-    if found.values().all(Result::is_err) {
+    if listings.values().all(Result::is_err) {
         return Err(refusal("no node lists its transactions"));
     }
     if is_json {
@@ -108,7 +108,7 @@ fn show(found: &BTreeMap<NodeId, Listed>, is_json: bool) -> anyhow::Result<u8> {
 }
 
 /// A node's name in messages.
-fn called(node: NodeId) -> String {
+fn display_name(node: NodeId) -> String {
     match node {
         HOSTED => "the replicated coordinator".to_owned(),
         node => format!("node {node}"),
@@ -120,7 +120,7 @@ fn ended_by(deciders: &[NodeId]) -> String {
     if deciders.is_empty() {
         return "an operator: see docs/operating/in-doubt.md".to_owned();
     }
-    let nodes: Vec<_> = deciders.iter().map(|node| called(*node)).collect();
+    let nodes: Vec<_> = deciders.iter().map(|node| display_name(*node)).collect();
     nodes.join(" or ")
 }
 
@@ -130,9 +130,9 @@ async fn deciders(
     node: NodeId,
     transaction: Transaction,
 ) -> Result<Option<Vec<NodeId>>, CallError> {
-    let listed = transactions.in_doubt(node).await?;
-    let listed = listed.into_iter().find(|(id, _)| *id == transaction);
-    Ok(listed.map(|(_, deciders)| deciders))
+    let in_doubt = transactions.in_doubt(node).await?;
+    let in_doubt = in_doubt.into_iter().find(|(id, _)| *id == transaction);
+    Ok(in_doubt.map(|(_, deciders)| deciders))
 }
 
 async fn settle(
@@ -147,9 +147,9 @@ async fn settle(
     } = *settlement;
     let transactions = client.transactions(transaction.coordinator);
     let transactions = transactions.with_timeout(REQUEST_TIMEOUT);
-    let listed = deciders(&transactions, node, transaction).await;
+    let known_deciders = deciders(&transactions, node, transaction).await;
     // Check first, because the node would accept the decision and silently ignore it.
-    let Some(waits_for) = listed.map_err(refused)? else {
+    let Some(waits_for) = known_deciders.map_err(refused)? else {
         return Err(refusal(format!(
             "node {node} is not in doubt about {transaction}: without --settle this command lists \
              its in-doubt transactions"
@@ -158,11 +158,11 @@ async fn settle(
     // Ask the coordinator: it may be reachable from here although the participant is cut off from
     // it.
     let response = transactions.outcome(transaction).await;
-    if let Some(why) = objection(settlement, &response, &waits_for, is_coordinator_lost) {
-        return Err(refusal(why));
+    if let Some(reason) = objection(settlement, &response, &waits_for, is_coordinator_lost) {
+        return Err(refusal(reason));
     }
-    let settled = transactions.settle(node, transaction, outcome).await;
-    settled.map_err(refused)?;
+    let result = transactions.settle(node, transaction, outcome).await;
+    result.map_err(refused)?;
     // Three-phase commit accepts the decision but ignores it.
     if let Ok(Some(deciders)) = deciders(&transactions, node, transaction).await
         && !deciders.is_empty()
@@ -192,24 +192,23 @@ fn objection(
 ) -> Option<String> {
     let transaction = settlement.transaction;
     match response {
-        Ok(Some(known)) => {
-            (*known != settlement.outcome).then(|| contradicted(transaction, *known))
-        }
+        Ok(Some(known_outcome)) => (*known_outcome != settlement.outcome)
+            .then(|| contradicted(transaction, *known_outcome)),
         _ if is_coordinator_lost => None,
         Ok(None) => (!deciders.is_empty()).then(|| forgotten(transaction)),
         Err(error) => Some(unknown(transaction, error)),
     }
 }
 
-fn contradicted(transaction: Transaction, known: Outcome) -> String {
-    let (known, word) = match known {
+fn contradicted(transaction: Transaction, decision: Outcome) -> String {
+    let (decision, command) = match decision {
         Outcome::Commit => ("committed", "commit"),
         Outcome::Abort => ("aborted", "abort"),
     };
     format!(
-        "{} has {known} {transaction}, which binds every participant: to settle it, write \
-         --settle {transaction}={word}",
-        called(transaction.coordinator)
+        "{} has {decision} {transaction}, which binds every participant: to settle it, write \
+         --settle {transaction}={command}",
+        display_name(transaction.coordinator)
     )
 }
 
@@ -219,24 +218,24 @@ fn forgotten(transaction: Transaction) -> String {
     format!(
         "{} has no record of {transaction}, and resolves it as soon as the participant reaches it: check the network between \
          them, and wait. If that fails, compare the databases, and add --coordinator-lost",
-        called(transaction.coordinator)
+        display_name(transaction.coordinator)
     )
 }
 
 /// Explains why a transaction is not settled while its coordinator has not reported the outcome.
 fn unknown(transaction: Transaction, error: &CallError) -> String {
     let coordinator = transaction.coordinator;
-    let why = match error {
+    let reason = match error {
         // The coordinator has the query, and responds once there is an outcome.
-        CallError::Timeout => format!("{} has not decided it yet", called(coordinator)),
+        CallError::Timeout => format!("{} has not decided it yet", display_name(coordinator)),
         error => error.to_string(),
     };
     let (missing, address) = match coordinator {
         HOSTED => ("nodes until a majority runs".to_owned(), "their addresses"),
-        node => (called(node), "its address"),
+        node => (display_name(node), "its address"),
     };
     format!(
-        "{transaction} may end differently ({why}): start {missing}, or correct {address} in --at, and wait. Only if the \
+        "{transaction} may end differently ({reason}): start {missing}, or correct {address} in --at, and wait. Only if the \
          coordinator is permanently lost, compare the databases, and add --coordinator-lost"
     )
 }
@@ -253,25 +252,28 @@ mod tests {
             boot: Boot(1),
             sequence: 7,
         };
-        let status = |one: Listed, other: Listed| {
-            let found = [(NodeId(2), one), (NodeId(3), other)];
-            show(&BTreeMap::from(found), false).ok()
+        let status = |first: InDoubtListing, other: InDoubtListing| {
+            let listings = [(NodeId(2), first), (NodeId(3), other)];
+            show(&BTreeMap::from(listings), false).ok()
         };
-        let none = || Ok(Vec::new());
+        let empty = || Ok(Vec::new());
         let waits_for = |deciders: &[NodeId]| Ok(vec![(transaction, deciders.to_vec())]);
-        assert_eq!(status(none(), waits_for(&[NodeId(1)])), Some(DONE));
-        assert_eq!(status(none(), waits_for(&[])), Some(FAILED));
+        assert_eq!(status(empty(), waits_for(&[NodeId(1)])), Some(DONE));
+        assert_eq!(status(empty(), waits_for(&[])), Some(FAILED));
         let silent = || Err(CallError::Timeout);
-        assert_eq!(status(none(), silent()), Some(FAILED));
+        assert_eq!(status(empty(), silent()), Some(FAILED));
         assert_eq!(status(silent(), silent()), None);
     }
 
     #[test]
     fn a_decision_against_the_known_outcome_is_rejected_with_that_outcome() {
         let transaction = "3:1:7=abort".parse::<Settlement>().expect("it is one");
-        let said = contradicted(transaction.transaction, Outcome::Commit);
-        assert!(said.starts_with("node 3 has committed 3:1:7"), "{said}");
-        assert!(said.ends_with("--settle 3:1:7=commit"), "{said}");
+        let message = contradicted(transaction.transaction, Outcome::Commit);
+        assert!(
+            message.starts_with("node 3 has committed 3:1:7"),
+            "{message}"
+        );
+        assert!(message.ends_with("--settle 3:1:7=commit"), "{message}");
     }
 
     /// A restarted coordinator aborts its undecided transactions, while an operator could commit
@@ -280,14 +282,17 @@ mod tests {
     fn a_transaction_that_its_coordinator_has_no_record_of_is_left_to_it() {
         let settlement = "1:1:7=commit".parse::<Settlement>().expect("it is one");
         let deciders = [NodeId(1), NodeId(3)];
-        let said = objection(&settlement, &Ok(None), &deciders, false);
-        let said = said.expect("it ends by itself");
-        assert!(said.starts_with("node 1 has no record of 1:1:7"), "{said}");
+        let message = objection(&settlement, &Ok(None), &deciders, false);
+        let message = message.expect("it ends by itself");
+        assert!(
+            message.starts_with("node 1 has no record of 1:1:7"),
+            "{message}"
+        );
         assert_eq!(objection(&settlement, &Ok(None), &deciders, true), None);
         assert_eq!(objection(&settlement, &Ok(None), &[], false), None);
     }
 
-    /// Its pseudo ID is not a node that an operator could start.
+    /// The pseudo ID of a replicated coordinator is not a node that an operator could start.
     #[test]
     fn a_replicated_coordinator_is_called_by_no_number() {
         let transaction = Transaction {
@@ -295,9 +300,12 @@ mod tests {
             boot: Boot(1),
             sequence: 7,
         };
-        let waits = ended_by(&[HOSTED, NodeId(3)]);
-        assert_eq!(waits, "the replicated coordinator or node 3");
-        let said = unknown(transaction, &CallError::Timeout);
-        assert!(said.contains("start nodes until a majority runs"), "{said}");
+        let waiting = ended_by(&[HOSTED, NodeId(3)]);
+        assert_eq!(waiting, "the replicated coordinator or node 3");
+        let message = unknown(transaction, &CallError::Timeout);
+        assert!(
+            message.contains("start nodes until a majority runs"),
+            "{message}"
+        );
     }
 }

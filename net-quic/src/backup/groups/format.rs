@@ -36,7 +36,7 @@ fn check(header: &[u8], rows_and_count: &[u8]) -> [u8; 8] {
 }
 
 fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    std::array::from_fn(|at| bytes[at])
+    std::array::from_fn(|index| bytes[index])
 }
 
 /// Encodes the table and the trailer.
@@ -54,10 +54,10 @@ pub(super) fn end(table: &Table) -> Vec<u8> {
 
 /// Reads and verifies the table. It has at least one row.
 pub(super) fn read_table(opened: &File, file: &Path) -> Result<Table, SnapshotError> {
-    let damaged = |offset, what| SnapshotError::Damaged {
+    let damaged = |offset, description| SnapshotError::Damaged {
         file: file.to_owned(),
         offset,
-        what,
+        what: description,
     };
     let read = |section: Range<u64>| {
         let mut bytes = vec![0; (section.end - section.start) as usize];
@@ -78,7 +78,7 @@ pub(super) fn read_table(opened: &File, file: &Path) -> Result<Table, SnapshotEr
     // Check before allocating, because in a truncated file the count is arbitrary data. The last
     // row ends where the table begins.
     let table_at = trailer_at.checked_sub(table_bytes);
-    let table_at = table_at.filter(|at| (HEADER..trailer_at).contains(at));
+    let table_at = table_at.filter(|position| (HEADER..trailer_at).contains(position));
     let table_at = table_at.ok_or_else(incomplete)?;
     if read(trailer_at - 8..trailer_at)? != table_at.to_le_bytes() {
         return Err(incomplete());
@@ -88,10 +88,14 @@ pub(super) fn read_table(opened: &File, file: &Path) -> Result<Table, SnapshotEr
         return Err(incomplete());
     }
     // Checked after the checksum, so that corruption is not reported as a newer format.
-    let found = u32::from_le_bytes(array(&header[8..]));
-    if found > VERSION {
-        let (file, known) = (file.to_owned(), VERSION);
-        return Err(SnapshotError::Version { file, found, known });
+    let version = u32::from_le_bytes(array(&header[8..]));
+    if version > VERSION {
+        let (file, supported) = (file.to_owned(), VERSION);
+        return Err(SnapshotError::Version {
+            file,
+            found: version,
+            known: supported,
+        });
     }
     let mut table = Table::new();
     for row in rows.as_chunks::<{ ROW as usize }>().0 {

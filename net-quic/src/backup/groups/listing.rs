@@ -1,7 +1,7 @@
 //! Asks the nodes which groups they have. No single node knows all groups of a cluster.
 
 use super::super::{
-    BackupError, BackupOptions, LED_WITHIN, PAUSE, RESPONSE_TIMEOUT, shards::has_shards,
+    BackupError, BackupOptions, LEADER_TIMEOUT, PAUSE, RESPONSE_TIMEOUT, shards::has_shards,
     source::Unresponsive,
 };
 use crate::{CallError, Client, transport::call::WHOLE_HOST};
@@ -53,7 +53,7 @@ impl Client {
     /// # Errors
     /// If no node that has a group responds within 30 s.
     pub async fn has_several_groups(&self) -> Result<bool, BackupError> {
-        let listings = self.listings(LED_WITHIN).await?;
+        let listings = self.listings(LEADER_TIMEOUT).await?;
         Ok(listings.iter().any(|(_, listing)| {
             matches!(listing, Ok(Listing::Groups(groups)) if groups.last() > Some(&GroupId::default()))
         }))
@@ -66,10 +66,10 @@ impl Client {
         unresponsive: &Unresponsive,
     ) -> Result<BTreeSet<GroupId>, BackupError> {
         let (mut groups, mut unlisted) = (options.required_groups.clone(), Vec::new());
-        for (node, listing) in self.listings(options.patience.min(LED_WITHIN)).await? {
+        for (node, listing) in self.listings(options.patience.min(LEADER_TIMEOUT)).await? {
             unresponsive.note(node, &listing);
             match listing {
-                Ok(Listing::Groups(listed)) => groups.extend(listed),
+                Ok(Listing::Groups(node_groups)) => groups.extend(node_groups),
                 Ok(Listing::Shards) => return Err(BackupError::HasShards),
                 Ok(Listing::GroupZeroOrMore) => {
                     groups.insert(GroupId::default());
@@ -85,16 +85,16 @@ impl Client {
     }
 
     /// Asks all nodes concurrently, and again until one of them has a group.
-    async fn listings(&self, within: Duration) -> Result<Listings, BackupError> {
-        let until = Instant::now() + within;
+    async fn listings(&self, timeout: Duration) -> Result<Listings, BackupError> {
+        let until = Instant::now() + timeout;
         let mut listings = Listings::new();
         loop {
             // A response may tell the client about further nodes.
-            let is_new = |node: &NodeId| listings.iter().all(|(asked, _)| asked != node);
+            let is_new = |node: &NodeId| listings.iter().all(|(queried, _)| queried != node);
             let nodes: Vec<_> = self.nodes().filter(is_new).collect();
             if !nodes.is_empty() {
-                let ask = async |node| (node, self.listing(node).await);
-                listings.extend(join_all(nodes.into_iter().map(ask)).await);
+                let fetch_listing = async |node| (node, self.listing(node).await);
+                listings.extend(join_all(nodes.into_iter().map(fetch_listing)).await);
                 continue;
             }
             let mut results = listings.iter().map(|(_, listing)| listing);

@@ -29,8 +29,8 @@ const CHECK: usize = 8;
 pub(super) type Page = Vec<(Bytes, Option<Bytes>)>;
 
 fn check(digest: &Context) -> [u8; CHECK] {
-    let whole = digest.clone().finish();
-    std::array::from_fn(|place| whole.as_ref()[place])
+    let full_digest = digest.clone().finish();
+    std::array::from_fn(|index| full_digest.as_ref()[index])
 }
 
 /// Encodes a file incrementally.
@@ -73,7 +73,7 @@ pub(super) struct Reader {
     file: File,
     path: PathBuf,
     length: u64,
-    at: u64,
+    offset: u64,
     digest: Context,
 }
 
@@ -85,19 +85,23 @@ impl Reader {
             file,
             path: path.to_owned(),
             length,
-            at: 0,
+            offset: 0,
             digest: Context::new(&SHA256),
         };
         if reader.take(MAGIC.len())? != MAGIC {
             return Err(reader.damaged(0, "it does not begin like a backup of shards"));
         }
-        let found = reader.number()?;
+        let version = reader.number()?;
         // Every version has this frame. Verify it first, so that corruption is not reported as a
         // newer format.
         let header = reader.frame()?;
-        if found > VERSION {
-            let (file, known) = (reader.path, VERSION);
-            return Err(SnapshotError::Version { file, found, known });
+        if version > VERSION {
+            let (file, supported) = (reader.path, VERSION);
+            return Err(SnapshotError::Version {
+                file,
+                found: version,
+                known: supported,
+            });
         }
         let fields = header.split_first_chunk();
         let fields = fields.and_then(|(cluster, shards)| Some((*cluster, shards.try_into().ok()?)));
@@ -108,15 +112,15 @@ impl Reader {
 
     /// Returns the next page, or `None` at the end marker, which must be the end of the file.
     pub(super) fn page(&mut self) -> Result<Option<Page>, SnapshotError> {
-        let begin = self.at;
+        let begin = self.offset;
         let body = self.frame()?;
         if !body.is_empty() {
             let page = Page::take(&mut Decoder::new(body.into())).map(Some);
             return page.map_err(|_| self.damaged(begin, "its keys cannot be read"));
         }
-        match self.at == self.length {
+        match self.offset == self.length {
             true => Ok(None),
-            false => Err(self.damaged(self.at, "something follows its end")),
+            false => Err(self.damaged(self.offset, "something follows its end")),
         }
     }
 
@@ -130,13 +134,17 @@ impl Reader {
         self.length
     }
 
-    pub(super) fn damaged(&self, offset: u64, what: &'static str) -> SnapshotError {
+    pub(super) fn damaged(&self, offset: u64, description: &'static str) -> SnapshotError {
         let file = self.path.clone();
-        SnapshotError::Damaged { file, offset, what }
+        SnapshotError::Damaged {
+            file,
+            offset,
+            what: description,
+        }
     }
 
     fn frame(&mut self) -> Result<Vec<u8>, SnapshotError> {
-        let begin = self.at;
+        let begin = self.offset;
         let length = self.number()?;
         let body = self.take(length as usize)?;
         let expected = self.check();
@@ -148,19 +156,21 @@ impl Reader {
 
     fn number(&mut self) -> Result<u32, SnapshotError> {
         let bytes = self.take(4)?;
-        Ok(u32::from_le_bytes(std::array::from_fn(|at| bytes[at])))
+        Ok(u32::from_le_bytes(std::array::from_fn(|index| {
+            bytes[index]
+        })))
     }
 
     fn take(&mut self, count: usize) -> Result<Vec<u8>, SnapshotError> {
         // Check before allocating: the length may be corrupt.
-        if count as u64 > self.length - self.at {
-            return Err(self.damaged(self.at, "it ends early"));
+        if count as u64 > self.length - self.offset {
+            return Err(self.damaged(self.offset, "it ends early"));
         }
         let mut bytes = vec![0; count];
-        let read = self.file.read_exact_at(&mut bytes, self.at);
+        let read = self.file.read_exact_at(&mut bytes, self.offset);
         read.map_err(failed("read", &self.path))?;
         self.digest.update(&bytes);
-        self.at += count as u64;
+        self.offset += count as u64;
         Ok(bytes)
     }
 }
@@ -199,8 +209,8 @@ mod tests {
         bytes.extend(writer.page(&page()));
         bytes.extend(writer.end());
         assert_eq!(bytes, VERSION_1);
-        let found = read(&tempfile::tempdir().unwrap(), VERSION_1);
-        assert_eq!(found, Ok((ClusterId(7), 3, vec![page()])));
+        let decoded = read(&tempfile::tempdir().unwrap(), VERSION_1);
+        assert_eq!(decoded, Ok((ClusterId(7), 3, vec![page()])));
     }
 
     #[test]
@@ -208,12 +218,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let is_damaged =
             |bytes: &[u8]| matches!(read(&directory, bytes), Err(SnapshotError::Damaged { .. }));
-        for at in 0..VERSION_1.len() {
+        for offset in 0..VERSION_1.len() {
             let mut bytes = VERSION_1.to_vec();
-            bytes[at] ^= 0x80;
+            bytes[offset] ^= 0x80;
             assert!(
-                is_damaged(&bytes) && is_damaged(&VERSION_1[..at]),
-                "byte {at}"
+                is_damaged(&bytes) && is_damaged(&VERSION_1[..offset]),
+                "byte {offset}"
             );
         }
         assert!(is_damaged(&[VERSION_1, b"\n"].concat()));

@@ -6,7 +6,7 @@ mod restore;
 pub use restore::RestoreError;
 
 use super::{
-    BackupError, BackupOptions, BackupProgress, LED_WITHIN, RESPONSE_TIMEOUT, SnapshotError,
+    BackupError, BackupOptions, BackupProgress, LEADER_TIMEOUT, RESPONSE_TIMEOUT, SnapshotError,
     failed, pace, progress::Observer, starts_with, target::AsyncTarget,
 };
 use crate::{Client, SessionError, SessionOptions};
@@ -132,40 +132,41 @@ struct CutReader<'a> {
     cut: Transaction,
     shards: u32,
     /// The shards that may have more keys, each with the last key it returned.
-    left: VecDeque<(NodeId, Option<Bytes>)>,
+    remaining: VecDeque<(NodeId, Option<Bytes>)>,
 }
 
 impl<'a> CutReader<'a> {
-    async fn begin(client: &'a Client, patience: Duration) -> Result<Self, BackupError> {
-        let within = patience.min(LED_WITHIN);
-        let Outcome::Cut { cut, shards } = client.ask_shards(&Operation::Cut {}, within).await?
+    async fn begin(client: &'a Client, timeout: Duration) -> Result<Self, BackupError> {
+        let time_limit = timeout.min(LEADER_TIMEOUT);
+        let Outcome::Cut { cut, shards } =
+            client.call_shards(&Operation::Cut {}, time_limit).await?
         else {
             return Err(BackupError::NoShards);
         };
-        let left = (1..=u16::MAX).take(shards as usize);
-        let left = left.map(|shard| (NodeId(shard), None)).collect();
+        let remaining = (1..=u16::MAX).take(shards as usize);
+        let remaining = remaining.map(|shard| (NodeId(shard), None)).collect();
         Ok(Self {
             client,
             cut,
             shards,
-            left,
+            remaining,
         })
     }
 
     /// Reads about `bytes` bytes from the next shard. `None` once all shards are exhausted.
-    async fn next(&mut self, bytes: u32, patience: Duration) -> Result<Option<Page>, BackupError> {
-        while let Some((shard, after)) = self.left.pop_front() {
+    async fn next(&mut self, bytes: u32, timeout: Duration) -> Result<Option<Page>, BackupError> {
+        while let Some((shard, after)) = self.remaining.pop_front() {
             let scan = Operation::Scan {
                 cut: self.cut,
                 shard,
                 after,
                 bytes,
             };
-            let Outcome::Page { items } = self.client.ask_shards(&scan, patience).await? else {
+            let Outcome::Page { items } = self.client.call_shards(&scan, timeout).await? else {
                 return Err(BackupError::NoShards);
             };
             if let Some((last, _)) = items.last() {
-                self.left.push_back((shard, Some(last.clone())));
+                self.remaining.push_back((shard, Some(last.clone())));
                 let page = items.into_iter().map(|(key, item)| (key, item.value));
                 return Ok(Some(page.collect()));
             }
@@ -242,11 +243,11 @@ impl Client {
         // Size the pages so that one round over all shards takes at most a second at any rate
         // limit.
         let share = options.bytes_per_second / u64::from(scan.shards.max(1));
-        let (bytes, began) = (share.min(PAGE) as u32, Instant::now());
+        let (bytes, started_at) = (share.min(PAGE) as u32, Instant::now());
         while let Some(page) = scan.next(bytes, options.patience).await? {
             let bytes = target.write(writer.page(&page).into()).await?;
             observer(BackupProgress::CopyingShards { bytes });
-            pace(began, bytes, options).await;
+            pace(started_at, bytes, options).await;
         }
         target.write(writer.end().into()).await?;
         Ok(target)
@@ -269,12 +270,12 @@ impl Client {
     }
 
     /// Sends an operation that is safe to execute twice.
-    async fn ask_shards(
+    async fn call_shards(
         &self,
         operation: &Operation,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Outcome, BackupError> {
-        let options = SessionOptions::new(within).with_attempt(ATTEMPT);
+        let options = SessionOptions::new(timeout).with_attempt(ATTEMPT);
         let response = self.read_with(encode(operation), options).await;
         let response = response.map_err(|error| match error {
             SessionError::Unreachable(error) => error.into(),

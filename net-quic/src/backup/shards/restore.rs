@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Client, Session,
-    backup::{BackupError, LED_WITHIN},
+    backup::{BackupError, LEADER_TIMEOUT},
     transport::snapshots::blocking,
 };
 use consensus_core::{
@@ -22,7 +22,7 @@ use std::{fs::File, time::Duration};
 const BATCH: usize = 48 << 10;
 /// Timeout per transaction. Allows for a shard writing a full snapshot, and for a new leader
 /// loading it.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(120);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why restoring a shard backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -146,15 +146,15 @@ impl Client {
         });
         let (reader, ..) = opened.await.map_err(BackupError::from)?;
         self.require_shards().await?;
-        let look = || async {
-            let mut scan = CutReader::begin(self, LED_WITHIN).await?;
-            Ok((scan.next(0, LED_WITHIN).await?, scan.shards))
+        let read_first_page = || async {
+            let mut scan = CutReader::begin(self, LEADER_TIMEOUT).await?;
+            Ok((scan.next(0, LEADER_TIMEOUT).await?, scan.shards))
         };
-        let (None, shards) = with_cuts(&|_| {}, look).await? else {
+        let (None, shards) = with_cuts(&|_| {}, read_first_page).await? else {
             return Err(RestoreError::NotEmpty);
         };
         let shards = u16::try_from(shards).map_err(|_| BackupError::NoShards)?;
-        let session = self.session(WRITTEN_WITHIN).await;
+        let session = self.session(WRITE_TIMEOUT).await;
         let mut restore = ShardLoader {
             session: session.map_err(|_| BackupError::ShardsUnled)?,
             keys: 0,

@@ -44,7 +44,7 @@ pub(super) struct PeerDisks {
     configured: Disks,
     /// Serializes writes to the directory.
     writing: Mutex<()>,
-    /// The arguments of [`keep`](Self::keep) whose last write failed.
+    /// The arguments of [`persist`](Self::persist) whose last write failed.
     unsaved: Mutex<BTreeSet<Option<GroupId>>>,
 }
 
@@ -86,7 +86,7 @@ impl PeerDisks {
     /// # Errors
     /// If a file cannot be read.
     pub(super) fn read(groups: &DataDirectory) -> Result<Self, StartError> {
-        let directory = groups.met();
+        let directory = groups.peer_disks_directory();
         let initial_disks = Founding::read(&*directory.files, &directory.dir)?;
         let first = initial_disks.unwrap_or_default().disks;
         let initial_disks = directory.by_group()?.into_iter();
@@ -133,7 +133,7 @@ impl PeerDisks {
         let mut to_save = self.unsaved().clone();
         to_save.extend(has_changed.then_some(None));
         to_save.extend(resolved_groups.into_iter().map(Some));
-        to_save.into_iter().for_each(|group| self.keep(group));
+        to_save.into_iter().for_each(|group| self.persist(group));
     }
 
     fn unsaved(&self) -> MutexGuard<'_, BTreeSet<Option<GroupId>>> {
@@ -147,7 +147,7 @@ impl PeerDisks {
 
     /// Persists the bootstrap disks of `group`, or with `None` each peer's first disk. Blocks on
     /// the disk.
-    pub(super) fn keep(&self, group: Option<GroupId>) {
+    pub(super) fn persist(&self, group: Option<GroupId>) {
         let Some(disks_directory) = &self.directory else {
             return;
         };
@@ -199,7 +199,7 @@ impl PeerDisks {
 
     /// Registers the disks that [`founding`](Self::founding) returned at the group's bootstrap.
     /// Returns true if an unknown disk has just been resolved, which the caller must persist with
-    /// [`keep`](Self::keep).
+    /// [`persist`](Self::persist).
     pub(super) fn follow(
         &self,
         group: GroupId,
@@ -232,14 +232,14 @@ pub(super) struct MemberDisks {
     pub(super) group: GroupId,
     /// The disk with which a node was last connected.
     pub(super) connected: DiskLookup,
-    pub(super) met: Arc<PeerDisks>,
+    pub(super) peer_disks: Arc<PeerDisks>,
     pub(super) growth: Arc<Growth>,
 }
 
 impl MemberDisks {
     /// The disk with which a node bootstrapped the group, if that is known.
     pub(super) fn bootstrap(&self, node: NodeId) -> Option<DiskId> {
-        self.met.initial_disk(self.group, node)
+        self.peer_disks.initial_disk(self.group, node)
     }
 }
 
@@ -284,7 +284,7 @@ mod tests {
             let disks = MemberDisks {
                 group: GroupId(group),
                 connected: Box::new(move |_| now),
-                met: Arc::clone(peer_disks),
+                peer_disks: Arc::clone(peer_disks),
                 growth: Arc::default(),
             };
             disks.bootstrap(THREE).is_none_or(|disk| now == Some(disk))
@@ -369,7 +369,7 @@ mod tests {
         };
         let peer_disks = read(&groups);
         assert!(starts(&peer_disks, OLD));
-        peer_disks.keep(Some(GroupId(1)));
+        peer_disks.persist(Some(GroupId(1)));
         let peer_disks = read(&groups);
         assert!(!starts(&peer_disks, NEW), "it is known");
         assert_eq!(accepted_disks(&peer_disks, 1), [true, false]);

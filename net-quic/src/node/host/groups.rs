@@ -293,13 +293,13 @@ impl Drop for CopyGuard {
 ///
 /// Blocking disk work takes ownership of the guard. That work continues if its caller is cancelled,
 /// and nothing else may touch the group's files until it has finished.
-pub(super) struct Changing {
+pub(super) struct TransitionGuard {
     groups: Arc<Groups>,
     group: GroupId,
     next_state: GroupState,
 }
 
-impl Changing {
+impl TransitionGuard {
     /// The caller must already have set the entry's state to [`GroupState::Changing`].
     pub(super) fn new(groups: &Arc<Groups>, group: GroupId) -> Self {
         Self {
@@ -324,7 +324,7 @@ impl Changing {
     }
 }
 
-impl Drop for Changing {
+impl Drop for TransitionGuard {
     fn drop(&mut self) {
         let next_state = mem::replace(&mut self.next_state, GroupState::Stopped);
         self.change(|entry| entry.state = next_state);

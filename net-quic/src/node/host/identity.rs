@@ -117,7 +117,7 @@ enum Source {
 /// A replica's own identity, and its record of its peers' identities.
 pub(super) struct ReplicaIdentity {
     node: NodeId,
-    own: OwnDisk,
+    own_disk: OwnDisk,
     removed: Lsn,
     /// Set once the replica runs.
     source: OnceLock<Source>,
@@ -139,7 +139,7 @@ impl ReplicaIdentity {
     pub(super) fn new(node: NodeId, own_disk: OwnDisk, removed: Lsn, disks: MemberDisks) -> Self {
         Self {
             node,
-            own: own_disk,
+            own_disk,
             removed,
             source: OnceLock::new(),
             disks,
@@ -163,7 +163,7 @@ impl ReplicaIdentity {
         match self.source.get() {
             Some(Source::Rosters(rosters)) => read(Some(&rosters.borrow())),
             Some(Source::Service(group)) => {
-                let roster = |group: &Group| [Roster::of_group(group, self.node, self.own)];
+                let roster = |group: &Group| [Roster::of_group(group, self.node, self.own_disk)];
                 let rosters = group.borrow().as_deref().map(roster);
                 read(rosters.as_ref().map(|rosters| &rosters[..]))
             }
@@ -172,7 +172,7 @@ impl ReplicaIdentity {
     }
 
     fn claim(&self) -> Claim {
-        self.with_rosters(|rosters| Claim::of(self.own, rosters.unwrap_or_default()))
+        self.with_rosters(|rosters| Claim::of(self.own_disk, rosters.unwrap_or_default()))
     }
 
     /// The identity that the roster lists for `node`, if any, and the roster's commit index.
@@ -211,9 +211,9 @@ impl ReplicaIdentity {
     fn is_meant(&self, to: Name) -> bool {
         // The sender would count this replica as a member whose disk ID it does not know.
         let as_unnamed = || admit(None, self.node, &self.claim(), PeerHistory::default()).is_ok();
-        let disk = Name::of(identity(self.own.id(), self.removed));
+        let disk = Name::of(identity(self.own_disk.id(), self.removed));
         if to == Name::UNNAMED {
-            return self.own.is_initial() || as_unnamed();
+            return self.own_disk.is_initial() || as_unnamed();
         }
         to.device == disk.device
             && match (to.number ^ disk.number).cmp(&self.removed.0) {
@@ -242,10 +242,10 @@ impl ReplicaIdentity {
             self.disks.growth.observe(self.disks.group, sender.named_at);
         }
         if !self.is_meant(to) {
-            if !self.own.is_initial() {
+            if !self.own_disk.is_initial() {
                 let reason = "dropping messages meant for another replica: the group has to add this one under \
                  its disk ID";
-                self.warn(self.node, self.own.id(), reason);
+                self.warn(self.node, self.own_disk.id(), reason);
             }
             return false;
         }

@@ -223,7 +223,7 @@ impl Host {
     /// The certificate's expiry time, and the endpoint on which to reload it.
     pub(crate) fn certificate(&self) -> (watch::Receiver<SystemTime>, Weak<Endpoint>) {
         let endpoint = &self.inner.node_context.endpoint;
-        (endpoint.ends(), Arc::downgrade(endpoint))
+        (endpoint.watch_expiry(), Arc::downgrade(endpoint))
     }
 
     /// Uses another certificate, key and trusted authorities for every handshake from now on.

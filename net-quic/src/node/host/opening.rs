@@ -57,7 +57,7 @@ impl Metadata {
         logged: &[GroupId],
     ) -> Result<Self, StartError> {
         let root = BootstrapFile::read(directory)?;
-        let mut groups = directory.found()?;
+        let mut groups = directory.read_bootstrap_records()?;
         // A crash may have interrupted a removal after its tombstone was written.
         directory.finish_removals(&groups);
         // A dedicated host reads these too: its directory may have belonged to a shared one.
@@ -82,7 +82,7 @@ impl Metadata {
             // named for the cluster's initial members.
             None => peer_disks.name(root.disks()),
         }
-        let named_nodes = root.known().into_keys().collect();
+        let named_nodes = root.known_disks().into_keys().collect();
         Ok(Self {
             confirmations: Confirmations::open(directory, logged.is_empty(), named_nodes)?,
             root: Some(root),
@@ -132,7 +132,7 @@ impl Host {
     ) {
         let endpoint = &self.inner.node_context.endpoint;
         endpoint.listen();
-        endpoint.tell(addresses);
+        endpoint.set_peer_addresses(addresses);
     }
 }
 
@@ -161,7 +161,12 @@ async fn open(
         }
         (None, _) => Metadata::default(),
     };
-    let groups = entries(&opened.disk, opened.records, &opened.lasts, metadata.groups);
+    let groups = entries(
+        &opened.disk,
+        opened.records,
+        &opened.last_lsns,
+        metadata.groups,
+    );
     let config = EndpointConfig {
         node,
         boot: opened.boot,

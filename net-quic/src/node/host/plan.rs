@@ -42,7 +42,7 @@ pub(in crate::node) struct ReplicaRequest {
 impl ReplicaRequest {
     /// Completes the request with the record in the data directory `root` of how the replica has
     /// joined. Boxed, so that it is not compiled again in every crate that starts a node.
-    pub(in crate::node) fn recall(
+    pub(in crate::node) fn load_join_record(
         mut self,
         root: Option<DataDirectory>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
@@ -86,21 +86,22 @@ impl ReplicaRequest {
             self.arrival = record.arrival;
         }
         if self.initial_members == [self.node] {
-            self.initial_members.extend(record.among);
+            self.initial_members.extend(record.assumed_members);
         }
         Ok(())
     }
 
-    /// The members with which the protocol starts. `readmits` is true if the protocol can give an
+    /// The members with which the protocol starts. `is_readmission` is true if the protocol can give an
     /// initial member a new disk.
-    fn members(&self, contract: Contract, readmits: bool) -> Result<Members, StartError> {
+    fn members(&self, contract: Contract, is_readmission: bool) -> Result<Members, StartError> {
         let (node, group) = (self.node, self.group);
         if group == RESERVED {
             return Err(StartError::Permanent { group });
         }
         let is_initial_member = self.arrival == Arrival::InitialMember;
         let initial_members = self.initial_members.iter().copied();
-        let members = Members::new(initial_members.filter(|it| is_initial_member || *it != node));
+        let members =
+            Members::new(initial_members.filter(|member| is_initial_member || *member != node));
         let members = members.map_err(|source| StartError::Members {
             node,
             source: Some(source),
@@ -113,7 +114,9 @@ impl ReplicaRequest {
             // With a fixed set of node IDs, an unlisted node would be mistaken for another initial
             // member. Such a protocol has several logs, and only the hello, which belongs to
             // group 0, has room for a claim about each.
-            Arrival::Replacement { .. } => has_log || (readmits && is_listed && group == GROUP),
+            Arrival::Replacement { .. } => {
+                has_log || (is_readmission && is_listed && group == GROUP)
+            }
         };
         may_start
             .then_some(members)
@@ -151,7 +154,7 @@ impl ReplicaPlan {
             protocol: A::NAME,
             initial_members: request.members(A::CONTRACT, A::READMITS)?,
         };
-        let elects = |members: &Members, node| {
+        let elects_leader = |members: &Members, node| {
             A::config(protocol, members, node).is_ok_and(|config| A::elects_leader(&config))
         };
         let is_valid = A::config(protocol, &expected.initial_members, request.node).is_ok();
@@ -160,7 +163,7 @@ impl ReplicaPlan {
             expected,
             cluster_settings::<A>(protocol),
             is_valid,
-            &elects,
+            &elects_leader,
         )
     }
 
@@ -169,11 +172,12 @@ impl ReplicaPlan {
         expected: ExpectedBootstrap,
         cluster_settings: Values,
         has_valid_options: bool,
-        elects: &dyn Fn(&Members, NodeId) -> bool,
+        elects_leader: &dyn Fn(&Members, NodeId) -> bool,
     ) -> Result<Self, StartError> {
         let members = &expected.initial_members;
-        let has_replica = elects(members, request.node);
-        let may_quiesce = has_replica || members.iter().any(|member| elects(members, member));
+        let has_replica = elects_leader(members, request.node);
+        let may_quiesce =
+            has_replica || members.iter().any(|member| elects_leader(members, member));
         let arrival = match request.arrival {
             // A node without a replica has made no promises, and has no log that could list it.
             Arrival::Replacement { .. } if !has_replica => Arrival::NewNode,
@@ -182,7 +186,7 @@ impl ReplicaPlan {
         Ok(Self {
             joined: (arrival != Arrival::InitialMember).then(|| JoinRecord {
                 arrival: request.arrival,
-                among: members.iter().collect(),
+                assumed_members: members.iter().collect(),
             }),
             group: request.group,
             initial_members: request.initial_members,
@@ -218,7 +222,7 @@ impl ReplicaPlan {
             is_hosted: true,
             runtime: settings.runtime,
         };
-        let mut request = request.recall(root).await?;
+        let mut request = request.load_join_record(root).await?;
         if request.group == GROUP
             && NodeBug::UnnamedGroupZero.is_planted()
             && request.arrival != Arrival::InitialMember

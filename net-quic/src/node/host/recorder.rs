@@ -58,7 +58,7 @@ pub(super) fn start(endpoint: &Endpoint, registry: Arc<PeerDisks>, file: Option<
             let Ok(written) = written.await else { return };
             recorder = written;
             // A disk is confirmed to its node only once it is durable here.
-            bootstrap.record(&recorder.file.known());
+            bootstrap.record(&recorder.file.known_disks());
         }
     });
 }

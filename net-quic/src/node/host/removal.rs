@@ -2,7 +2,7 @@
 
 use super::{
     Host,
-    groups::{Changing, Entry, GroupState},
+    groups::{Entry, GroupState, TransitionGuard},
     open_disk::OpenDisk,
 };
 use crate::node::{
@@ -48,7 +48,7 @@ impl Host {
             }
             inner.groups.wait_for_end(group).await;
         }
-        let guard = Changing::new(&inner.groups, group);
+        let guard = TransitionGuard::new(&inner.groups, group);
         let is_written = inner.disk.with(|disk| disk.is_written(group));
         if !is_written.ok_or(StartError::ShuttingDown { group })? {
             return Err(StartError::Unwritten { group });
@@ -67,7 +67,7 @@ impl Host {
 /// `guard` is the first parameter so that it is dropped last: shutdown waits for the guard and
 /// then closes the disk.
 fn delete_replica(
-    guard: Changing,
+    guard: TransitionGuard,
     disk: OpenDisk,
     directory: Option<DataDirectory>,
 ) -> Result<(), StartError> {

@@ -3,7 +3,7 @@
 use super::{
     Host, Inner, ReplicaPlan,
     disks::MemberDisks,
-    groups::{Changing, Control, GroupState},
+    groups::{Control, GroupState, TransitionGuard},
     identity::{ReplicaIdentity, identity},
     settings::ReplicaSettings,
     storage::ReplicaStorage,
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     node::{
         GROUP, LogProtocol, ReplicaNode, RunningNode, StartError, application_settings,
-        assembly::{Assembly, Ended, MakeService, any_service, replica_service},
+        assembly::{Assembly, MakeService, ReplicaExit, any_service, replica_service},
         calls::Calls,
         durability::run_blocking,
         founding,
@@ -40,7 +40,7 @@ struct PendingStart {
     plan: ReplicaPlan,
     storage: ReplicaStorage,
     /// Declared last, so that the group is released after its files.
-    changing: Changing,
+    changing: TransitionGuard,
 }
 
 /// A replica that only lacks its protocol and its service.
@@ -54,7 +54,7 @@ struct Registration {
     wiring: Wiring,
     protocol: &'static str,
     initial_members: Vec<NodeId>,
-    changing: Changing,
+    changing: TransitionGuard,
 }
 
 /// The handles of a replica that has started, without the type of its protocol.
@@ -64,7 +64,7 @@ struct Started {
     status_source: Arc<StatusSource>,
     transfers: Option<Arc<SnapshotTransfers>>,
     rosters: Option<watch::Receiver<Arc<[Roster]>>>,
-    ended: Ended,
+    exit: ReplicaExit,
 }
 
 impl Started {
@@ -81,17 +81,17 @@ impl Started {
             status_source: Arc::clone(&node.status_source),
             transfers: node.transfers.clone(),
             rosters: node.running.rosters(),
-            ended: Box::pin(node.running.ended()),
+            exit: Box::pin(node.running.ended()),
         }
     }
 }
 
 /// Waits for a replica of a shared host to stop, and updates its entry. Keeps the host alive until
 /// then, even if the host's handle has been dropped.
-async fn follow(ended: Ended, inner: Arc<Inner>, group: GroupId) {
-    let ended = ended.await;
-    if let Err(why) = &ended {
-        tracing::error!(group = group.0, "a replica has stopped: {why}");
+async fn follow(replica_exit: ReplicaExit, inner: Arc<Inner>, group: GroupId) {
+    let replica_exit = replica_exit.await;
+    if let Err(error) = &replica_exit {
+        tracing::error!(group = group.0, "a replica has stopped: {error}");
     }
     inner.node_context.endpoint.forget(group);
     inner.report_interruption(group);
@@ -106,7 +106,7 @@ async fn follow(ended: Ended, inner: Arc<Inner>, group: GroupId) {
     }
     groups.change(group, |entry| {
         entry.last = last.max(entry.last);
-        entry.state = ended.map_or_else(GroupState::Failed, |()| GroupState::Stopped);
+        entry.state = replica_exit.map_or_else(GroupState::Failed, |()| GroupState::Stopped);
         entry.control = None;
     });
 }
@@ -177,14 +177,20 @@ impl Host {
         let limits = service_options::log_limits(requested, limits);
         let limits = replica::fitted_limits(limits, frame_bytes_max, &inner.durability);
         let directory = inner.directory.as_ref().map(|root| root.group(group));
-        let asks = match (plan.joins(), context.tenancy) {
+        let limit_query = match (plan.joins(), context.tenancy) {
             (true, _) => Some(LimitQuery::Everyone),
             (false, Tenancy::Dedicated) => Some(LimitQuery::Senders),
             // A shared host may bootstrap thousands of groups at a time, and each would drop its
             // first messages while it asks.
             (false, Tenancy::Shared) => None,
         };
-        let pending = session_limit::begin(directory.clone(), asks, context.node, machine, limits);
+        let pending = session_limit::begin(
+            directory.clone(),
+            limit_query,
+            context.node,
+            machine,
+            limits,
+        );
         let (service, watch, pending) = pending.await?;
         let (announcer, service) = (pending.announcer(), replica_service(service, directory));
         let node = self.start_planned(plan, protocol, pending.limit(), service, connect);
@@ -206,8 +212,8 @@ impl Host {
         let mut pending = self.load(plan).await?;
         pending
             .storage
-            .validate(&self.inner, &pending.plan, &|expected, found| {
-                founding::initial_members::<A>(expected, &protocol, found)
+            .validate(&self.inner, &pending.plan, &|expected, disk_state| {
+                founding::initial_members::<A>(expected, &protocol, disk_state)
             })?;
         let context = &self.inner.node_context;
         let protocol = A::within(protocol, context.endpoint.frame_bytes_max() as usize);
@@ -240,7 +246,7 @@ impl Host {
     /// Reserves the group and reads the replica's stored state.
     fn load(&self, plan: ReplicaPlan) -> BoxFuture<'_, Result<PendingStart, StartError>> {
         Box::pin(async move {
-            let (changing, records, last) = self.reserve(plan.group).await?;
+            let (guard, records, last) = self.reserve(plan.group).await?;
             let host = Arc::clone(&self.inner);
             run_blocking(move || {
                 let storage = ReplicaStorage::read(&host, &plan, records, last);
@@ -250,7 +256,7 @@ impl Host {
                 Ok(PendingStart {
                     plan,
                     storage: storage?,
-                    changing,
+                    changing: guard,
                 })
             })
             .await
@@ -295,7 +301,7 @@ impl Host {
                 let disks = MemberDisks {
                     group,
                     connected: endpoint.weak_last_disks(),
-                    met: Arc::clone(&inner.peer_disks),
+                    peer_disks: Arc::clone(&inner.peer_disks),
                     growth: Arc::clone(&endpoint.bootstrap().growth),
                 };
                 Arc::new(ReplicaIdentity::new(node, own_disk, storage.removed, disks))
@@ -357,11 +363,11 @@ impl Host {
             inner.report_interruption(group);
             // Not an endpoint task, because it must see the replica stop even after the endpoint
             // has closed.
-            tokio::spawn(follow(started.ended, Arc::clone(inner), group));
+            tokio::spawn(follow(started.exit, Arc::clone(inner), group));
         } else if let Some(liveness) = inner.liveness.clone() {
             // The process and its liveness probes may outlive the replica.
             endpoint.spawn(async move {
-                let _ = started.ended.await;
+                let _ = started.exit.await;
                 liveness.interrupted(group);
             });
         }
@@ -378,7 +384,7 @@ impl Host {
     async fn reserve(
         &self,
         group: GroupId,
-    ) -> Result<(Changing, Option<Vec<Recovered>>, Lsn), StartError> {
+    ) -> Result<(TransitionGuard, Option<Vec<Recovered>>, Lsn), StartError> {
         let groups = &self.inner.groups;
         loop {
             let pending = groups.change(group, |entry| {
@@ -404,7 +410,7 @@ impl Host {
                 Ok(Some((entry.records.take(), entry.last)))
             })?;
             if let Some((records, last)) = pending {
-                return Ok((Changing::new(groups, group), records, last));
+                return Ok((TransitionGuard::new(groups, group), records, last));
             }
             groups.wait_for_end(group).await;
         }

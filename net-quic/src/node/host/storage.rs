@@ -27,7 +27,7 @@ pub(super) struct ReplicaStorage {
     /// The content that `file` should have, once the start has been validated.
     update: Option<Founding>,
     /// The disks with which the other initial members bootstrapped the group, as far as known.
-    founding_disks: BTreeMap<NodeId, DiskId>,
+    initial_disks: BTreeMap<NodeId, DiskId>,
 }
 
 impl ReplicaStorage {
@@ -103,10 +103,10 @@ impl ReplicaStorage {
         let connected = context.endpoint.weak_connected_disks();
         let others = host.peer_disks.founding(others, connected);
         let Some(file) = &mut self.file else {
-            self.founding_disks = others;
+            self.initial_disks = others;
             return Ok(());
         };
-        let found = DiskState {
+        let disk_state = DiskState {
             node: context.node,
             disk: host.disk_id,
             boot: context.boot,
@@ -115,9 +115,9 @@ impl ReplicaStorage {
             joined: plan.joins(),
             others,
         };
-        self.update = file.validate_start(&plan.expected, initial_members, &found)?;
-        let named = self.update.as_ref().map(|update| &update.disks);
-        self.founding_disks = named.unwrap_or(file.disks()).clone();
+        self.update = file.validate_start(&plan.expected, initial_members, &disk_state)?;
+        let named_disks = self.update.as_ref().map(|update| &update.disks);
+        self.initial_disks = named_disks.unwrap_or(file.disks()).clone();
         Ok(())
     }
 
@@ -155,9 +155,9 @@ impl ReplicaStorage {
             file.write(update)?;
         }
         let (context, registry) = (&host.node_context, &host.peer_disks);
-        let disks = std::mem::take(&mut self.founding_disks);
+        let disks = std::mem::take(&mut self.initial_disks);
         if registry.follow(plan.group, disks, context.endpoint.weak_connected_disks()) {
-            registry.keep(Some(plan.group));
+            registry.persist(Some(plan.group));
         }
         // A dedicated host has no `groups` directory. It adds its peers' disks to the file of its
         // only group, which nothing else writes from here on.

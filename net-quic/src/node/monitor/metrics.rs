@@ -240,7 +240,7 @@ fn replica(page: &mut Page, node: &StatusSource, has_disk: bool) {
         )],
     );
     // A node that takes no part in elections keeps naming the last leader, even if there is none.
-    if node.is_led {
+    if node.needs_leader {
         page.gauge(
             "leader_known",
             "1 while the node knows who leads",

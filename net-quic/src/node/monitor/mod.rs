@@ -95,7 +95,7 @@ impl From<&NodeContext> for Common {
 
 impl From<&StatusSource> for Common {
     fn from(replica: &StatusSource) -> Self {
-        let (connected, certificate_expires) = (replica.look)();
+        let (connected, certificate_expires) = (replica.transport_status)();
         Self {
             node: replica.node,
             boot: replica.boot,

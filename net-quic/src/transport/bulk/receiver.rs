@@ -128,7 +128,7 @@ async fn take(
     let mut slot = tokio::select! {
         place = transfers.arriving.lock() => place,
         // The sender may have timed out and offered again. Give up, because streams are scarce.
-        () = turn.over() => return Err(preempted_error()),
+        () = turn.revoked() => return Err(preempted_error()),
     };
     if turn.is_over() {
         return Err(preempted_error());
@@ -165,7 +165,7 @@ async fn take(
         let mut pieces = vec![Bytes::new(); 64];
         let read = tokio::select! {
             read = timeout(deadline, stream.read_chunks(&mut pieces)) => read,
-            () = turn.over() => {
+            () = turn.revoked() => {
                 if transfers.has_ended() {
                     // Closing the last handle of a large deleted file is slow.
                     blocking(move || drop(incoming)).await;

@@ -116,7 +116,7 @@ impl Exchange {
     }
 
     async fn receive(&self, frames: &mut Frames) -> Result<(), CloseReason> {
-        while let Some(frame) = frames.one().await? {
+        while let Some(frame) = frames.read_one().await? {
             let undecodable = |error| CloseReason::new(Counter::Undecodable, format!("{error}"));
             self.apply(Announcement::decode(frame).map_err(undecodable)?);
         }

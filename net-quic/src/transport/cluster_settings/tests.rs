@@ -7,8 +7,8 @@ use consensus_core::Wire as _;
 const GROUP: GroupId = GroupId(7);
 
 fn values(pairs: &[(&str, &str)]) -> Values {
-    let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-    pairs.iter().map(owned).collect()
+    let to_owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+    pairs.iter().map(to_owned).collect()
 }
 
 fn node(pairs: &[(&str, &str)]) -> Arc<ClusterSettings> {

@@ -88,7 +88,7 @@ impl Endpoint {
             Some(async move {
                 (
                     node,
-                    probe::ask(shared, config.clone(), node, address).await,
+                    probe::present_certificate(shared, config.clone(), node, address).await,
                 )
             })
         });

@@ -259,7 +259,7 @@ async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_repli
 /// Otherwise peers with lagging logs would mistake it for the initial member, which had another
 /// disk.
 #[tokio::test]
-async fn a_host_says_that_the_first_group_has_added_it_once_its_log_does() {
+async fn a_host_claims_to_be_added_once_the_log_of_the_first_group_lists_it() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
     let hello = hostile::Hello::of(CLUSTER, THREE.0, 1);

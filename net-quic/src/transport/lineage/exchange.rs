@@ -11,7 +11,7 @@ use crate::transport::{
     handshake::{CloseReason, Established},
     hello::Hello,
     peer::{ConnectionRejected, Peer},
-    send_queue::Pushed,
+    send_queue::PushResult,
     shared::Shared,
     stats::Counter,
 };
@@ -107,7 +107,7 @@ async fn send_and_receive(
     shared: &Shared,
     established: &mut Established,
 ) -> Result<Announcement, CloseReason> {
-    let own_lineage = shared.witness.own();
+    let own_lineage = shared.witness.own_lineage();
     let mut frame = vec![0; PREFIX];
     own_lineage
         .map_or(Announcement::NoDisk, |lineage| Announcement::Disk {
@@ -122,7 +122,11 @@ async fn send_and_receive(
         .frames
         .expect(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
     let closed_error = || CloseReason::new(Counter::PeersLost, "the stream ended after the hello");
-    let frame = established.frames.one().await?.ok_or_else(closed_error)?;
+    let frame = established
+        .frames
+        .read_one()
+        .await?
+        .ok_or_else(closed_error)?;
     Announcement::decode(frame)
         .map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))
 }
@@ -144,7 +148,7 @@ async fn running_original(
         return None;
     }
     let deadline = ORIGINAL_TIMEOUT + 4 * earlier.rtt();
-    let response = bulk::ask(&earlier, &TransferMessage::AskLog, deadline).await;
+    let response = bulk::query(&earlier, &TransferMessage::AskLog, deadline).await;
     matches!(response, Ok(TransferMessage::Log { is_open: true })).then_some(address)
 }
 
@@ -163,7 +167,7 @@ fn reject_copy(connection: &Connection, evidence: Evidence) -> CloseReason {
 pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer: NodeId) {
     if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason()
         && close.error_code == OLD_COPY
-        && shared.witness.own().is_some()
+        && shared.witness.own_lineage().is_some()
     {
         let evidence = String::from_utf8_lossy(&close.reason);
         let evidence = format!("node {peer} reports that {}", evidence.escape_debug());
@@ -193,7 +197,7 @@ fn queue_position(shared: &Shared, peer: &Peer, stream: usize, position: u64) {
         out.extend_from_slice(&POSITION_TAG);
         out.extend_from_slice(&position.to_le_bytes());
     });
-    if let Pushed::Queued { dropped, .. } = pushed {
+    if let PushResult::Queued { dropped, .. } = pushed {
         peer.announced[stream].store(position, Release);
         if dropped > 0 {
             shared.stats.add(Counter::DroppedFull, dropped as u64);

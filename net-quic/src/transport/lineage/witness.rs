@@ -72,7 +72,7 @@ impl Witness {
     }
 
     /// This node's lineage. `None` without a disk.
-    pub(crate) fn own(&self) -> Option<Lineage> {
+    pub(crate) fn own_lineage(&self) -> Option<Lineage> {
         Some(Lineage {
             position: self.position(),
             ..self.own_lineage.get()?.clone()

@@ -23,14 +23,14 @@ use tokio::{
 };
 
 /// How long a peer has to acknowledge that it installed a delivered snapshot.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(10);
+const INSTALL_ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long checkpoints leave a snapshot in place after its transfer has failed, so that the
 /// transfer can resume instead of starting over with a new copy of the state.
-const RESUMED_WITHIN: Duration = Duration::from_secs(60);
+const RESUME_WINDOW: Duration = Duration::from_secs(60);
 
 /// Timeout for writing a replacement snapshot, long enough for a state of any size.
-const REPLACED_WITHIN: Duration = Duration::from_secs(3_600);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A snapshot that yields no chunk for this long gives up its slot, so that it does not block
 /// others.
@@ -38,7 +38,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The same timeout for the application's first chunk. A large on-disk state may be copied in full
 /// before it.
-pub(super) const COPIED_WITHIN: Duration = Duration::from_secs(600);
+pub(super) const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl SnapshotTransfers {
     /// Called when the receiver rejected a fully delivered snapshot, or it could not be read here.
@@ -67,19 +67,19 @@ impl SnapshotTransfers {
         if newest.is_some_and(|newest| newest.index > manifest.index) {
             return;
         }
-        let mut keeps = self.keeps.subscribe();
+        let mut snapshot_saves = self.last_save_error.subscribe();
         self.request_snapshot();
-        let kept = timeout(REPLACED_WITHIN, keeps.changed()).await;
-        let has_failed = keeps.borrow().is_some();
-        if kept.is_err() || has_failed {
+        let saved = timeout(REPLACEMENT_TIMEOUT, snapshot_saves.changed()).await;
+        let has_failed = snapshot_saves.borrow().is_some();
+        if saved.is_err() || has_failed {
             // The disk may be full. Back off, because the protocol resends as soon as this returns.
-            sleep(ACKNOWLEDGED_WITHIN).await;
+            sleep(INSTALL_ACK_TIMEOUT).await;
         }
     }
 }
 
 /// Wraps `chunks` with a counter of the chunks produced.
-fn counted(chunks: Chunks) -> (Arc<AtomicU64>, Chunks) {
+fn count_chunks(chunks: Chunks) -> (Arc<AtomicU64>, Chunks) {
     let count = Arc::<AtomicU64>::default();
     let counter = Arc::clone(&count);
     let chunks = chunks.inspect(move |_| {
@@ -88,22 +88,22 @@ fn counted(chunks: Chunks) -> (Arc<AtomicU64>, Chunks) {
     (count, Chunks::new(chunks))
 }
 
-/// Returns once no chunk has been produced for [`STALL_TIMEOUT`], or for [`COPIED_WITHIN`] while
+/// Returns once no chunk has been produced for [`STALL_TIMEOUT`], or for [`FIRST_CHUNK_TIMEOUT`] while
 /// waiting for the application's first chunk. Returns the length of the stall.
-pub(super) async fn hangs(count: &AtomicU64) -> Duration {
+pub(super) async fn wait_for_stall(count: &AtomicU64) -> Duration {
     let (mut before, mut since) = (0, Instant::now());
     loop {
         sleep(STALL_TIMEOUT).await;
         let now = count.load(Relaxed);
         // The first chunk holds the sessions; the application's state follows.
-        let within = if now <= 1 {
-            COPIED_WITHIN
+        let timeout = if now <= 1 {
+            FIRST_CHUNK_TIMEOUT
         } else {
             STALL_TIMEOUT
         };
         if now != before {
             (before, since) = (now, Instant::now());
-        } else if since.elapsed() >= within {
+        } else if since.elapsed() >= timeout {
             return since.elapsed();
         }
     }
@@ -118,7 +118,7 @@ impl SnapshotKeeper for Keeper {
         let Some(shared) = transfers.shared.upgrade() else {
             return;
         };
-        let (counted, chunks) = counted(chunks);
+        let (chunk_count, chunks) = count_chunks(chunks);
         let writer = Arc::clone(&transfers);
         let keep = move || {
             let transfers = writer;
@@ -126,27 +126,31 @@ impl SnapshotKeeper for Keeper {
             let should_continue = || !transfers.has_ended.load(Relaxed);
             let keep =
                 || transfers.write(|store| store.keep_while(&manifest, chunks, should_continue));
-            let kept = match catch_unwind(AssertUnwindSafe(keep)) {
+            let saved = match catch_unwind(AssertUnwindSafe(keep)) {
                 Ok(None | Some(Err(SnapshotError::Stopped { .. }))) => {
                     // A backup may be waiting for this snapshot.
-                    let ended = "the replica has ended".to_owned();
-                    transfers.keeps.send_replace(Some(ended));
+                    let stopped_message = "the replica has ended".to_owned();
+                    transfers
+                        .last_save_error
+                        .send_replace(Some(stopped_message));
                     return;
                 }
                 Ok(Some(Ok(manifest))) => Ok(manifest),
                 Ok(Some(Err(error))) => Err(error.to_string()),
                 Err(_) => Err("the state machine's snapshot panicked".into()),
             };
-            let report = match kept {
+            let report = match saved {
                 Ok(manifest) => {
                     transfers.state().status.kept += 1;
-                    transfers.keeps.send_replace(None);
+                    transfers.last_save_error.send_replace(None);
                     SnapshotReport::Kept(manifest)
                 }
                 Err(error) => {
                     transfers.state().status.not_kept += 1;
                     tracing::error!("cannot write a snapshot: {error}");
-                    transfers.keeps.send_replace(Some(error.to_string()));
+                    transfers
+                        .last_save_error
+                        .send_replace(Some(error.to_string()));
                     SnapshotReport::NotKept(manifest.id)
                 }
             };
@@ -156,8 +160,8 @@ impl SnapshotKeeper for Keeper {
         shared.spawn(async move {
             // Limit concurrency: a long shared WAL makes all idle groups of a node snapshot at
             // once.
-            let places = Arc::clone(&task.saving);
-            let Ok(place) = places.acquire_owned().await else {
+            let permits = Arc::clone(&task.saving);
+            let Ok(permit) = permits.acquire_owned().await else {
                 return;
             };
             let (writes, mut written) = oneshot::channel::<()>();
@@ -171,8 +175,8 @@ impl SnapshotKeeper for Keeper {
             // block the snapshots of every group on the node.
             tokio::select! {
                 _ = &mut written => return,
-                () = transfers.ended() => return,
-                waited = hangs(&counted) => tracing::error!(
+                () = transfers.wait_until_stopped() => return,
+                waited = wait_for_stall(&chunk_count) => tracing::error!(
                     group,
                     "a snapshot has made no progress for {} s: the application is copying a very \
                      large state, or it or the disk hangs. Other groups are not blocked, but this \
@@ -181,10 +185,10 @@ impl SnapshotKeeper for Keeper {
                     waited.as_secs()
                 ),
             }
-            drop(place);
+            drop(permit);
             tokio::select! {
                 _ = written => tracing::warn!(group, "the stalled snapshot has finished"),
-                () = transfers.ended() => {}
+                () = transfers.wait_until_stopped() => {}
             }
         });
     }
@@ -227,7 +231,7 @@ impl SnapshotKeeper for Keeper {
                 // The peer may have ignored the snapshot, or its acknowledgement may be lost. So
                 // report a failure after a delay, which makes the protocol probe the peer again.
                 // Usually the acknowledgement has arrived by then.
-                sleep(ACKNOWLEDGED_WITHIN).await;
+                sleep(INSTALL_ACK_TIMEOUT).await;
             }
             if is_current && !transfers.is_sending(to) {
                 let id = manifest.id;
@@ -237,7 +241,7 @@ impl SnapshotKeeper for Keeper {
             }
             if let Some(_retained) = retained {
                 drop((task, transfers));
-                sleep(RESUMED_WITHIN).await;
+                sleep(RESUME_WINDOW).await;
             }
         });
     }

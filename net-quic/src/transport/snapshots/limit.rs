@@ -213,7 +213,7 @@ impl<M: Send + 'static, I: Inbound<M>> Inbound<M> for GatedInbound<I> {
 
 impl SnapshotTransfers {
     /// Registers the limit to report to peers.
-    pub(crate) fn tell_limit(&self, limit: Arc<SessionLimit>) {
+    pub(crate) fn register_limit(&self, limit: Arc<SessionLimit>) {
         // There is only one replica, so this is set once.
         let _ = self.limit.set(limit);
     }
@@ -225,7 +225,7 @@ impl SnapshotTransfers {
 
     /// Asks the peers until one knows the group's limit. Returns `None` if the replica has stopped
     /// or no peer can know it: see [`LimitQuery`].
-    pub(crate) async fn ask_limit(
+    pub(crate) async fn query_limit(
         &self,
         limit: &SessionLimit,
         limit_query: LimitQuery,
@@ -235,7 +235,10 @@ impl SnapshotTransfers {
             if limit_query == LimitQuery::Senders {
                 limit.wait_for_first_message().await;
             }
-            match self.ask_once(limit, limit_query, &mut query_state).await? {
+            match self
+                .query_limit_once(limit, limit_query, &mut query_state)
+                .await?
+            {
                 RoundResult::Limit(max) => return Some(max),
                 RoundResult::NoneKnows => return None,
                 RoundResult::AskAgain => sleep(PAUSE).await,
@@ -245,7 +248,7 @@ impl SnapshotTransfers {
 
     /// Asks each connected peer that has not declined yet. Returns `None` if the replica has
     /// stopped.
-    pub(super) async fn ask_once(
+    pub(super) async fn query_limit_once(
         &self,
         limit: &SessionLimit,
         limit_query: LimitQuery,
@@ -277,7 +280,7 @@ impl SnapshotTransfers {
         let mut responses: FuturesUnordered<_> = to_query
             .map(|(node, connection)| {
                 let timeout = response_timeout(connection.rtt(), query_state.timeouts);
-                let response = bulk::ask(connection, &question, timeout);
+                let response = bulk::query(connection, &question, timeout);
                 async move { (*node, response.await) }
             })
             .collect();

@@ -18,7 +18,7 @@ const REJECTION_CACHE_TTL: Duration = Duration::from_secs(60);
 
 impl SnapshotTransfers {
     /// Registers the function that reports whether the local disk has free space.
-    pub(crate) fn tell_room(&self, has_room: impl Fn() -> bool + Send + Sync + 'static) {
+    pub(crate) fn register_space_check(&self, has_room: impl Fn() -> bool + Send + Sync + 'static) {
         // There is only one replica, so this is set once.
         let _ = self.has_room.set(Box::new(has_room));
     }
@@ -31,7 +31,7 @@ impl SnapshotTransfers {
     /// Asks `nodes` whether their disks have free space, using cached responses where possible. The
     /// result is `None` for a node that runs an older release, does not run the group, or whose
     /// streams are all taken by snapshots. Unresponsive nodes are omitted.
-    pub(crate) async fn ask_room(
+    pub(crate) async fn query_free_space(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> SortedMap<NodeId, Option<bool>> {
@@ -59,7 +59,7 @@ impl SnapshotTransfers {
 
 async fn query_peer(peer: &Peer, group: GroupId) -> RoomResponse {
     // Concurrent queries from other groups wait here, and then use the cached response.
-    let mut last = peer.room.lock().await;
+    let mut last = peer.last_space_report.lock().await;
     let Some(connection) = peer.connection() else {
         return RoomResponse::Missing;
     };
@@ -70,7 +70,7 @@ async fn query_peer(peer: &Peer, group: GroupId) -> RoomResponse {
     }
     let question = TransferMessage::AskRoom { group };
     let timeout = response_timeout(connection.rtt(), 0);
-    let (response, ttl) = match bulk::ask(&connection, &question, timeout).await {
+    let (response, ttl) = match bulk::query(&connection, &question, timeout).await {
         Ok(TransferMessage::Room { is_free }) => (RoomResponse::Room(is_free), CACHE_TTL),
         // Cache only briefly: the node may run another group that asks.
         Err(BulkError::Refused(reason)) if reason == bulk::NO_REPLICA => {

@@ -62,7 +62,7 @@ fn detached_transfers() -> SnapshotTransfers {
         shared: Weak::new(),
         arriving: tokio::sync::Mutex::default(),
         offers: watch::Sender::new(Offers::default()),
-        keeps: watch::Sender::default(),
+        last_save_error: watch::Sender::default(),
         state: Mutex::default(),
         has_ended: AtomicBool::new(false),
         writing: RwLock::default(),
@@ -84,8 +84,8 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn of_two_snapshots_under_one_epoch_the_first_arrives() {
     let transfers = detached_transfers();
-    let (one, other) = (SnapshotId(1), SnapshotId(2));
-    let first = transfers.turn(Epoch::of_term(3), one).unwrap();
+    let (snapshot, other) = (SnapshotId(1), SnapshotId(2));
+    let first = transfers.turn(Epoch::of_term(3), snapshot).unwrap();
     assert!(transfers.turn(Epoch::of_term(3), other).is_err());
     assert!(!first.is_over());
     drop(first);
@@ -93,12 +93,12 @@ fn of_two_snapshots_under_one_epoch_the_first_arrives() {
 }
 
 #[test]
-fn the_same_snapshot_comes_again_and_takes_its_own_place() {
+fn a_repeated_offer_of_a_snapshot_preempts_its_earlier_transfer() {
     let transfers = detached_transfers();
     let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
-    let again = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
-    assert!(first.is_over() && !again.is_over());
-    // Closing the old stream must not end the new one's turn.
+    let same_epoch = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
+    assert!(first.is_over() && !same_epoch.is_over());
+    // Closing the old stream must not revoke the new stream's permit.
     drop(first);
     assert!(transfers.turn(Epoch::of_term(3), SnapshotId(2)).is_err());
 }
@@ -107,8 +107,8 @@ fn the_same_snapshot_comes_again_and_takes_its_own_place() {
 fn later_leaders_snapshot_takes_precedence_and_an_earlier_one_is_rejected() {
     let transfers = detached_transfers();
     let first = transfers.turn(Epoch::of_term(3), SnapshotId(1)).unwrap();
-    let later = transfers.turn(Epoch::of_term(4), SnapshotId(2)).unwrap();
-    assert!(first.is_over() && !later.is_over());
+    let later_epoch = transfers.turn(Epoch::of_term(4), SnapshotId(2)).unwrap();
+    assert!(first.is_over() && !later_epoch.is_over());
     assert!(transfers.turn(Epoch::of_term(3), SnapshotId(1)).is_err());
 }
 
@@ -129,15 +129,15 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
         frame_deadline: deadline,
         ..Limits::default()
     };
-    let one = endpoint(&authority, 1, limits);
-    let two = endpoint(&authority, 2, Limits::default());
-    one.set_members([(NodeId(2), two.local_address().unwrap())].into());
+    let node_1 = endpoint(&authority, 1, limits);
+    let node_2 = endpoint(&authority, 2, Limits::default());
+    node_1.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
     let manifest = manifest.unwrap();
-    let transfers = one.transfers(GroupId(0), store, SnapshotReports::default());
+    let transfers = node_1.transfers(GroupId(0), store, SnapshotReports::default());
     let shared = transfers.shared.upgrade().unwrap();
     let connection = connection(&transfers, NodeId(2)).await;
     let mut others = Vec::new();
@@ -159,13 +159,13 @@ async fn a_snapshot_that_waits_for_its_turn_has_not_failed() {
 async fn snapshots_that_do_not_move_leave_room_for_messages() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [one, two] = &connected([1, 2]).await;
-    let sender = kept_in(&dir.join("two"), two);
+    let [node_1, node_2] = &connected([1, 2]).await;
+    let sender = transfers_in(&dir.join("two"), node_2);
     let connection = connection(&sender, NodeId(1)).await;
     let groups: Vec<_> = (1..=bulk::STREAMS + 1).map(GroupId).collect();
     let receiver = |group: &GroupId| {
         let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir.join("one"), CLUSTER);
-        one.transfers(*group, store.unwrap(), SnapshotReports::default())
+        node_1.transfers(*group, store.unwrap(), SnapshotReports::default())
     };
     let receivers: Vec<_> = groups.iter().map(receiver).collect();
     // None of the receivers reads its stream.
@@ -188,12 +188,12 @@ async fn snapshots_that_do_not_move_leave_room_for_messages() {
     for (stream, _) in &mut streams {
         while let Some(Ok(_)) = stream.write(&piece).now_or_never() {}
     }
-    let heard = Heard::default();
-    let _peers = one.peers(GroupId(0), heard.clone());
-    let mut peers = two.peers(GroupId(0), Heard::default());
+    let deliveries = ArrivalSignal::default();
+    let _peers = node_1.peers(GroupId(0), deliveries.clone());
+    let mut peers = node_2.peers(GroupId(0), ArrivalSignal::default());
     peers.send(NodeId(1), bulk::TransferMessage::Have);
     peers.flush();
-    let arrived = timeout(Duration::from_secs(20), heard.0.notified());
+    let arrived = timeout(Duration::from_secs(20), deliveries.0.notified());
     assert!(arrived.await.is_ok(), "the message waits for the snapshots");
 }
 
@@ -206,27 +206,27 @@ async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
         frame_deadline: Duration::from_secs(1),
         ..Limits::default()
     };
-    let one = endpoint(&authority, 1, limits);
-    let two = endpoint(&authority, 2, Limits::default());
-    one.set_members([(NodeId(2), two.local_address().unwrap())].into());
+    let node_1 = endpoint(&authority, 1, limits);
+    let node_2 = endpoint(&authority, 2, Limits::default());
+    node_1.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let open = |name| SnapshotStore::open(Arc::new(RealFileSystem), &dir.join(name), CLUSTER);
     let store = open("one").unwrap();
     let manifest = store.keep(&manifest(), std::iter::once(Bytes::from_static(b"state")));
     let manifest = manifest.unwrap();
-    let sender = one.transfers(GroupId(0), store, SnapshotReports::default());
+    let sender = node_1.transfers(GroupId(0), store, SnapshotReports::default());
     let store = open("two").unwrap();
-    let receiver = two.transfers(GroupId(0), store, SnapshotReports::default());
-    until("they are connected", || !one.connected().is_empty()).await;
+    let receiver = node_2.transfers(GroupId(0), store, SnapshotReports::default());
+    until("they are connected", || !node_1.connected().is_empty()).await;
     // Most of the snapshot arrived on a connection that was lost.
     let _stopped = sender.begin(NodeId(2), &manifest);
     sender.sent(NodeId(2), manifest.id, 1);
-    let verifying = receiver.arriving.lock().await;
+    let verification_lock = receiver.arriving.lock().await;
     let verified = async {
-        let is_offered_again = || receiver.offers.borrow().taken >= 2;
+        let is_offered_again = || receiver.offers.borrow().generation >= 2;
         until("it is offered again", is_offered_again).await;
-        drop(verifying);
+        drop(verification_lock);
         std::future::pending::<()>().await;
     };
     let shared = sender.shared.upgrade().unwrap();
@@ -248,22 +248,22 @@ async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
         snapshot_bytes_per_second: 32 << 10,
         ..Limits::default()
     };
-    let one = endpoint(&authority, 1, limits);
-    let two = endpoint(&authority, 2, Limits::default());
-    one.set_members([(NodeId(2), two.local_address().unwrap())].into());
+    let node_1 = endpoint(&authority, 1, limits);
+    let node_2 = endpoint(&authority, 2, Limits::default());
+    node_1.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let sender = kept_in(&dir.join("one"), &one);
+    let sender = transfers_in(&dir.join("one"), &node_1);
     let state = std::iter::once(Bytes::from(vec![7; 256 << 10]));
     let manifest = sender.store.keep(&manifest(), state).unwrap();
-    let _ends = kept_in(&dir.join("two"), &two);
+    let _receiver = transfers_in(&dir.join("two"), &node_2);
     connection(&sender, NodeId(2)).await;
     let _stopped = sender.begin(NodeId(2), &manifest);
     let restarted = async {
         let moved = || sender.moved(NodeId(2), manifest.id);
         until("some of it has arrived", || moved() > 0).await;
-        two.forget(GroupId(0));
-        let next = kept_in(&dir.join("two"), &two);
+        node_2.forget(GroupId(0));
+        let next = transfers_in(&dir.join("two"), &node_2);
         // The last progress that the old incarnation reported to the sender.
         let mut had = 0;
         until("the next start receives it", || {
@@ -287,27 +287,31 @@ async fn a_snapshot_on_its_way_to_a_replica_that_ends_goes_to_its_next_start() {
 
 /// Otherwise a leader with a full disk could transfer leadership to another full node.
 #[tokio::test]
-async fn nodes_say_whether_their_disks_have_room_and_older_ones_do_not_know() {
+async fn nodes_report_free_space_and_that_of_older_releases_is_unknown() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [one, two, three, four] = &connected([1, 2, 3, 4]).await;
-    let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
-    transfers(two, "two").tell_room(|| false);
-    transfers(three, "three").tell_room(|| true);
+    let [node_1, node_2, node_3, node_4] = &connected([1, 2, 3, 4]).await;
+    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    transfers(node_2, "two").register_space_check(|| false);
+    transfers(node_3, "three").register_space_check(|| true);
     // This node responds like an older release.
-    let _ = four;
-    let asks = transfers(one, "one");
-    let rooms = asks.ask_room([2, 3, 4, 5].map(NodeId)).await;
+    let _ = node_4;
+    let requester = transfers(node_1, "one");
+    let space_reports = requester.query_free_space([2, 3, 4, 5].map(NodeId)).await;
     let expected = [(2, Some(false)), (3, Some(true)), (4, None)];
     assert_eq!(
-        rooms,
+        space_reports,
         expected.map(|(node, room)| (NodeId(node), room)).into()
     );
     // An older release logs a warning for each query, and hundreds of groups may ask.
-    let other = kept_by(GroupId(9), &dir.join("nine"), one);
-    let _ = other.ask_room([NodeId(4)]).await;
-    let again = other.ask_room([NodeId(4)]).now_or_never();
-    assert_eq!(again, Some([(NodeId(4), None)].into()), "it is asked again");
+    let other = group_transfers_in(GroupId(9), &dir.join("nine"), node_1);
+    let _ = other.query_free_space([NodeId(4)]).await;
+    let repeated = other.query_free_space([NodeId(4)]).now_or_never();
+    assert_eq!(
+        repeated,
+        Some([(NodeId(4), None)].into()),
+        "it is asked again"
+    );
 }
 
 /// For example after a leader change, when no other offer replaces the partial snapshot.
@@ -328,8 +332,8 @@ async fn partial_snapshot_is_removed_once_the_log_has_caught_up() {
     *transfers.arriving.lock().await = incoming;
     transfers.arrived(NodeId(1), &manifest, 0);
     let applied = Arc::new(AtomicU64::new(manifest.index.0 - 1));
-    let reached = Arc::clone(&applied);
-    transfers.follow(move || Index(reached.load(Relaxed)));
+    let applied_index = Arc::clone(&applied);
+    transfers.follow(move || Index(applied_index.load(Relaxed)));
     assert!(transfers.is_left().await);
     assert!(transfers.status().receiving.is_some());
     assert_eq!(names(dir).len(), 1);
@@ -355,11 +359,11 @@ async fn connected<const N: usize>(nodes: [u16; N]) -> [Endpoint; N] {
     endpoints
 }
 
-fn kept_in(dir: &Path, endpoint: &Endpoint) -> Arc<SnapshotTransfers> {
-    kept_by(GroupId(0), dir, endpoint)
+fn transfers_in(dir: &Path, endpoint: &Endpoint) -> Arc<SnapshotTransfers> {
+    group_transfers_in(GroupId(0), dir, endpoint)
 }
 
-fn kept_by(group: GroupId, dir: &Path, endpoint: &Endpoint) -> Arc<SnapshotTransfers> {
+fn group_transfers_in(group: GroupId, dir: &Path, endpoint: &Endpoint) -> Arc<SnapshotTransfers> {
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER);
     endpoint.transfers(group, store.unwrap(), SnapshotReports::default())
 }
@@ -382,46 +386,46 @@ async fn connection(transfers: &SnapshotTransfers, to: NodeId) -> quinn::Connect
 async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [_one, two] = &connected([1, 2]).await;
-    let connection = connection(&kept_in(dir, two), NodeId(1)).await;
+    let [_node_1, two] = &connected([1, 2]).await;
+    let connection = connection(&transfers_in(dir, two), NodeId(1)).await;
     let warnings: Arc<AtomicU64> = Arc::default();
     let _logged = tracing::subscriber::set_default(Warnings(Arc::clone(&warnings)));
     // With only one subscriber, `tracing` lets the first thread to reach a call site decide whether
     // it is enabled. That may be another test's thread, which has no subscriber.
-    let _asked_too = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
+    let _second_subscriber = tracing::Dispatch::new(Warnings(Arc::clone(&warnings)));
     let question = bulk::TransferMessage::AskLimit { group: GroupId(0) };
-    let ask = || bulk::ask(&connection, &question, Duration::from_secs(20));
+    let query = || bulk::query(&connection, &question, Duration::from_secs(20));
     assert!(
-        ask().now_or_never().is_none(),
+        query().now_or_never().is_none(),
         "the response came immediately"
     );
     // Queries are handled in order.
-    let second = ask().await;
+    let second = query().await;
     assert!(matches!(second, Err(BulkError::Refused(_))));
     assert_eq!(warnings.load(Relaxed), 0);
 }
 
 /// Nodes of the previous release reject an unknown query, as does a node without the group.
 #[tokio::test]
-async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_among_older_ones() {
+async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_releases() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [one, two] = &connected([1, 2]).await;
-    let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
-    let joins = transfers(one, "one");
+    let [node_1, node_2] = &connected([1, 2]).await;
+    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    let joins = transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let (sender, mut arrived) = mpsc::unbounded_channel();
     let inbound = limit.gate(Arrivals(sender.clone()), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
     assert!(arrived.try_recv().is_err(), "it would apply entries");
-    assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, None);
+    assert_eq!(joins.query_limit(&limit, LimitQuery::Everyone).await, None);
 
-    let knows = SessionLimit::new(Arc::new(7.into()), true);
-    transfers(two, "two").tell_limit(Arc::new(knows));
-    let told = joins.ask_limit(&limit, LimitQuery::Everyone).await;
-    assert_eq!(told, Some(7));
-    let waits = limit.gate(Arrivals(sender), Tenancy::Dedicated);
-    let waiting = tokio::spawn(async move { waits.receive(NodeId(2), 2, 1).await });
+    let known_limit = SessionLimit::new(Arc::new(7.into()), true);
+    transfers(node_2, "two").register_limit(Arc::new(known_limit));
+    let peer_limit = joins.query_limit(&limit, LimitQuery::Everyone).await;
+    assert_eq!(peer_limit, Some(7));
+    let gated = limit.gate(Arrivals(sender), Tenancy::Dedicated);
+    let waiting = tokio::spawn(async move { gated.receive(NodeId(2), 2, 1).await });
     limit.learn(7);
     waiting.await.unwrap();
     inbound.receive(NodeId(2), 3, 1).await;
@@ -434,32 +438,38 @@ async fn a_node_that_joins_is_told_the_limit_of_sessions_and_goes_on_without_it_
 async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [one, two] = &connected([1, 2]).await;
-    let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
-    let joins = transfers(one, "one");
+    let [node_1, node_2] = &connected([1, 2]).await;
+    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    let joins = transfers(node_1, "one");
     let limit = Arc::new(SessionLimit::new(Arc::default(), false));
     let mut query_state = limit::QueryState::default();
     while query_state.nodes.is_empty() {
-        let response = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
+        let response = joins.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
         assert_eq!(response.await, Some(limit::RoundResult::AskAgain));
     }
     // The initial member has applied nothing yet.
-    let founds = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
-    transfers(two, "two").tell_limit(Arc::clone(&founds));
+    let initial_limit = Arc::new(SessionLimit::new(Arc::new(7.into()), false));
+    transfers(node_2, "two").register_limit(Arc::clone(&initial_limit));
     let (sender, _arrived) = mpsc::unbounded_channel();
     let inbound = limit.gate(Arrivals(sender), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
-    let response = joins.ask_once(&limit, LimitQuery::Everyone, &mut query_state);
+    let response = joins.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
     assert_eq!(response.await, Some(limit::RoundResult::AskAgain));
     assert!(
         query_state.nodes.is_empty(),
         "it no longer rejects the query"
     );
-    let late_initial_member = joins.ask_limit(&limit, LimitQuery::Senders).await;
+    let late_initial_member = joins.query_limit(&limit, LimitQuery::Senders).await;
     assert_eq!(late_initial_member, None, "the group has not begun");
-    founds.confirm();
-    assert_eq!(joins.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
-    assert_eq!(joins.ask_limit(&limit, LimitQuery::Everyone).await, Some(7));
+    initial_limit.confirm();
+    assert_eq!(
+        joins.query_limit(&limit, LimitQuery::Senders).await,
+        Some(7)
+    );
+    assert_eq!(
+        joins.query_limit(&limit, LimitQuery::Everyone).await,
+        Some(7)
+    );
 }
 
 /// Two initial members may start together long after the others.
@@ -467,19 +477,24 @@ async fn node_that_rejected_a_snapshot_is_retried_once_it_runs_the_group() {
 async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let [one, two, three] = &connected([1, 2, 3]).await;
-    let transfers = |endpoint, name| kept_in(&dir.join(name), endpoint);
-    let known = |is_known| Arc::new(SessionLimit::new(Arc::new(7.into()), is_known));
-    transfers(two, "two").tell_limit(known(false));
-    transfers(three, "three").tell_limit(known(true));
-    let founds = transfers(one, "one");
-    let limit = known(false);
+    let [node_1, node_2, node_3] = &connected([1, 2, 3]).await;
+    let transfers = |endpoint, name| transfers_in(&dir.join(name), endpoint);
+    let new_limit = |is_known| Arc::new(SessionLimit::new(Arc::new(7.into()), is_known));
+    transfers(node_2, "two").register_limit(new_limit(false));
+    transfers(node_3, "three").register_limit(new_limit(true));
+    let initial_member = transfers(node_1, "one");
+    let limit = new_limit(false);
     let (sender, _arrived) = mpsc::unbounded_channel();
     limit
         .gate(Arrivals(sender), Tenancy::Shared)
         .receive(NodeId(2), 1, 1)
         .await;
-    assert_eq!(founds.ask_limit(&limit, LimitQuery::Senders).await, Some(7));
+    assert_eq!(
+        initial_member
+            .query_limit(&limit, LimitQuery::Senders)
+            .await,
+        Some(7)
+    );
 }
 
 #[derive(Clone)]
@@ -495,9 +510,9 @@ impl Inbound<u8> for Arrivals {
 
 /// Signals the arrival of a message.
 #[derive(Clone, Default)]
-struct Heard(Arc<Notify>);
+struct ArrivalSignal(Arc<Notify>);
 
-impl Inbound<bulk::TransferMessage> for Heard {
+impl Inbound<bulk::TransferMessage> for ArrivalSignal {
     async fn receive(&self, _: NodeId, _: bulk::TransferMessage, _: usize) {
         self.0.notify_one();
     }

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 pub const CLUSTER: ClusterId = ClusterId(0xC0FFEE);
 pub const GROUP: GroupId = GroupId(1);
 /// A timeout that only a failing test reaches.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
@@ -133,19 +133,19 @@ impl Node {
         .await;
     }
 
-    pub fn say(&mut self, to: u16, message: Message) {
+    pub fn send(&mut self, to: u16, message: Message) {
         self.peers.send(NodeId(to), message);
         self.peers.flush();
     }
 
-    pub async fn hear(&mut self) -> (NodeId, Message) {
-        let heard = tokio::time::timeout(PATIENCE, self.inbox.recv()).await;
-        heard.expect("a message in time").expect("an open inbox")
+    pub async fn receive(&mut self) -> (NodeId, Message) {
+        let received = tokio::time::timeout(WAIT_LIMIT, self.inbox.recv()).await;
+        received.expect("a message in time").expect("an open inbox")
     }
 
     /// Waits until this node reports a peer as unreachable.
     pub async fn loses(&mut self) -> NodeId {
-        let lost = tokio::time::timeout(PATIENCE, self.lost.recv()).await;
+        let lost = tokio::time::timeout(WAIT_LIMIT, self.lost.recv()).await;
         lost.expect("a loss in time").expect("an open endpoint")
     }
 
@@ -184,16 +184,16 @@ pub fn client(ca: &ClusterCa, role: Role, nodes: &[&Node]) -> Client {
 }
 
 /// Makes a membership change, retrying if a busy machine causes an election.
-pub async fn made<F: Future<Output = Result<Index, ManageError>>>(
+pub async fn retry_change<F: Future<Output = Result<Index, ManageError>>>(
     mut change: impl FnMut(Duration) -> F,
 ) {
     let mut attempts = 0;
-    let attempt = |left| {
+    let attempt = |remaining| {
         attempts += 1;
-        change(left)
+        change(remaining)
     };
-    let ended = until_known(PATIENCE, attempt).await;
+    let result = until_known(WAIT_LIMIT, attempt).await;
     // An earlier attempt succeeded, but its response was lost.
-    let was_made = attempts > 1 && ended == Err(ManageError::Impossible);
-    assert!(ended.is_ok() || was_made, "{ended:?}");
+    let was_applied = attempts > 1 && result == Err(ManageError::Impossible);
+    assert!(result.is_ok() || was_applied, "{result:?}");
 }

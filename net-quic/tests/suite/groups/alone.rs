@@ -1,7 +1,7 @@
 //! Quiescence on a single-group node.
 
 use super::hosts::{Sum, add};
-use crate::cluster::{CLUSTER, PATIENCE, until};
+use crate::cluster::{CLUSTER, WAIT_LIMIT, until};
 use consensus_core::{NodeId, runtime::Placement, service::replicated_log::Limits};
 use net_quic::{
     Client, ClusterCa, Role,
@@ -21,7 +21,7 @@ async fn until_quiescent(nodes: &BTreeMap<NodeId, ReplicaNode<Raft>>) {
     until_quiet(0, sent).await;
 }
 
-/// Its process keeps sending liveness probes, and no request wakes the others.
+/// The leader's process keeps sending liveness probes, and no request wakes the followers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
@@ -43,7 +43,7 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     let identity = ca.issue(Role::Client).unwrap();
     let limits = net_quic::Limits::default();
     let client = Client::connect(addresses, &identity, limits, None).unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(add(&mut session, 1).await, 1);
 
     let leader = nodes

@@ -1,7 +1,7 @@
 //! Backups of a replica whose application fails.
 
 use super::hosts::{Hosts, session};
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{GroupId, Index, NodeId, StateMachine, service::replicated_log::Limits};
 use net_quic::{Client, Role, backup::BackupError, node::ReplicaSettings};
@@ -67,7 +67,7 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
         () = ready(()) => {}
     }
     end.send(()).unwrap();
-    let result = timeout(PATIENCE, backup).await.expect("it ends");
+    let result = timeout(WAIT_LIMIT, backup).await.expect("it ends");
     let reason = result.expect_err("the state may hold half a command");
     assert!(
         matches!(&reason, BackupError::NotKept(reason) if reason == "the node has stopped"),

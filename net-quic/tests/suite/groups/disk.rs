@@ -16,10 +16,10 @@ pub struct Files(Arc<(Mutex<State>, Condvar)>);
 #[derive(Default)]
 struct State {
     /// Syncs of this group's `founding` file block.
-    held: Option<u32>,
+    blocked_group: Option<u32>,
     is_waited_for: bool,
     /// The next snapshot cannot be deleted.
-    keeps_snapshot: bool,
+    fails_snapshot_removal: bool,
     /// Writes and preallocation fail.
     is_full: bool,
     /// Preallocation fails.
@@ -33,7 +33,7 @@ impl Files {
 
     /// Blocks the write of the group's `founding` file until `release`.
     pub fn hold(&self, group: u32) {
-        self.state().held = Some(group);
+        self.state().blocked_group = Some(group);
     }
 
     /// Whether a write is blocked.
@@ -42,7 +42,7 @@ impl Files {
     }
 
     pub fn release(&self) {
-        self.state().held = None;
+        self.state().blocked_group = None;
         self.0.1.notify_all();
     }
 
@@ -58,7 +58,7 @@ impl Files {
 
     /// Makes the next deletion of a snapshot fail.
     pub fn keep_snapshot(&self) {
-        self.state().keeps_snapshot = true;
+        self.state().fails_snapshot_removal = true;
     }
 }
 
@@ -72,11 +72,13 @@ impl FileFaults for Files {
         match operation {
             FileOperation::Write if state.is_full => full,
             FileOperation::Allocate if state.is_full || state.has_no_room => full,
-            FileOperation::Remove if is_snapshot && std::mem::take(&mut state.keeps_snapshot) => {
+            FileOperation::Remove
+                if is_snapshot && std::mem::take(&mut state.fails_snapshot_removal) =>
+            {
                 Err(io::Error::other("injected fault"))
             }
             FileOperation::Sync if group.is_some() => {
-                while state.held == group {
+                while state.blocked_group == group {
                     state.is_waited_for = true;
                     state = self.0.1.wait(state).unwrap();
                 }

@@ -4,7 +4,7 @@ use super::{
     disk::Files,
     hosts::{INITIAL_MEMBERS, Sum, add, session},
 };
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use consensus_core::{
     GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits,
     storage::wal::Options,
@@ -81,7 +81,7 @@ async fn another_node_leads<A: LogProtocol>() {
     for group in GROUPS {
         sessions.push(session(&disks.client, group).await);
         let operator = disks.operator.group(GroupId(group));
-        let transfer = operator.transfer_leadership(Some(full), PATIENCE).await;
+        let transfer = operator.transfer_leadership(Some(full), WAIT_LIMIT).await;
         assert_eq!(transfer, Ok(full));
     }
     disks.files[&full].take_room();
@@ -137,7 +137,7 @@ async fn reads_go_on<A: LogProtocol>() {
     assert!(sum > 0);
     // A new session cannot be opened.
     let client = disks.client.group(GroupId(GROUPS[0]));
-    assert!(client.read("sum", PATIENCE).await.is_ok());
+    assert!(client.read("sum", WAIT_LIMIT).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! Three hosts and their clients.
 #![allow(unreachable_pub)]
 
-use crate::cluster::PATIENCE;
+use crate::cluster::WAIT_LIMIT;
 use bytes::Bytes;
 use consensus_core::{GroupId, Index, NodeId, StateMachine, service::replicated_log::Limits};
 use net_quic::{
@@ -178,7 +178,7 @@ impl Hosts {
 pub async fn session(client: &Client, group: u32) -> Session {
     client
         .group(GroupId(group))
-        .session(PATIENCE)
+        .session(WAIT_LIMIT)
         .await
         .unwrap()
 }
@@ -190,4 +190,4 @@ pub async fn add(session: &mut Session, number: u64) -> u64 {
 }
 
 /// A short timeout.
-pub const SOON: Duration = Duration::from_secs(5);
+pub const SHORT_TIMEOUT: Duration = Duration::from_secs(5);

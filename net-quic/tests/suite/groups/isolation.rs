@@ -1,7 +1,7 @@
 //! A failure in one group does not affect the others.
 
-use super::hosts::{Hosts, INITIAL_MEMBERS, SOON, add, session};
-use crate::cluster::{PATIENCE, until};
+use super::hosts::{Hosts, INITIAL_MEMBERS, SHORT_TIMEOUT, add, session};
+use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence,
@@ -29,7 +29,7 @@ async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
         (add(&mut session_1, 1).await, add(&mut session_2, 2).await),
         (1, 2)
     );
-    session_1.patience = SOON;
+    session_1.patience = SHORT_TIMEOUT;
     assert!(session_1.call("panic").await.is_err());
     let failed = || {
         let is_failed = |id: &u16| matches!(state(&hosts, *id, 1), Some(GroupState::Failed(why)) if why.contains("as the test"));
@@ -104,18 +104,18 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
     let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
     for group in [1, 2, 3, 5] {
         let group = operator.group(GroupId(group));
-        let transfer = group.transfer_leadership(Some(NodeId(1)), PATIENCE);
+        let transfer = group.transfer_leadership(Some(NodeId(1)), WAIT_LIMIT);
         assert_eq!(transfer.await, Ok(NodeId(1)));
     }
     let mut healthy_session = session(&client, 5).await;
     for group in 1..=3 {
         let mut hung_session = session(&client, group).await;
-        hung_session.patience = SOON / 10;
+        hung_session.patience = SHORT_TIMEOUT / 10;
         assert!(hung_session.call("hang").await.is_err());
         let group = client.group(GroupId(group));
         let calls = (0..20).map(|caller| {
             let body = Bytes::from_static(b"1");
-            group.call(ClientId(caller), Sequence(1), body, SOON / 10)
+            group.call(ClientId(caller), Sequence(1), body, SHORT_TIMEOUT / 10)
         });
         let responses = futures_util::future::join_all(calls).await;
         let busy = Ok(Answer::Refused(Refusal::Busy));
@@ -137,7 +137,7 @@ async fn applications_that_hang_leave_the_other_groups_serving() {
     let mut healthy_session = session(&client, 5).await;
     for group in 1..=4 {
         let mut hung_session = session(&client, group).await;
-        hung_session.patience = SOON / 10;
+        hung_session.patience = SHORT_TIMEOUT / 10;
         assert!(hung_session.call("hang").await.is_err());
     }
     for sum in 1..=100 {

@@ -1,7 +1,7 @@
 //! The latency of healthy groups beside a group whose application hangs, panics or lags.
 //! `HOSTED_ROUNDS=9 cargo test -p net-quic --test suite groups::latency -- --nocapture` prints it.
 
-use super::hosts::{Hosts, SOON, add, session};
+use super::hosts::{Hosts, SHORT_TIMEOUT, add, session};
 use futures_util::future::join_all;
 use net_quic::{Role, Session};
 use std::{
@@ -40,7 +40,7 @@ async fn call_forever(mut session: Session, command: Option<&'static str>) {
     let Some(command) = command else {
         return future::pending().await;
     };
-    session.patience = SOON / 50;
+    session.patience = SHORT_TIMEOUT / 50;
     loop {
         let response = session.call(command).await;
         assert!(

@@ -1,7 +1,7 @@
 //! Tasks that run while a replica leads its group.
 
 use super::hosts::{Hosts, Sum};
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use consensus_core::{Epoch, GroupId, NodeId, runtime::Management as _};
 use multipaxos::MultiPaxos;
 use net_quic::{
@@ -82,17 +82,17 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
     // On a loaded machine a transfer can time out. Any later epoch will do.
     let transfer = async {
         while operator
-            .transfer_leadership(target, PATIENCE)
+            .transfer_leadership(target, WAIT_LIMIT)
             .await
             .is_err()
         {}
     };
-    timeout(PATIENCE, transfer).await.unwrap();
+    timeout(WAIT_LIMIT, transfer).await.unwrap();
     tasks[0].wait_for_single_task(epoch, first_group).await;
 
     hosts.replicas.retain(|(_, group), _| *group != 1);
     for (_, supervisor) in supervisors.into_iter().filter(|(group, _)| *group == 1) {
-        timeout(PATIENCE, supervisor).await.unwrap().unwrap();
+        timeout(WAIT_LIMIT, supervisor).await.unwrap().unwrap();
     }
     assert!(tasks[0].0.lock().unwrap().is_empty());
     let second_group = |node: NodeId| &hosts.replicas[&(node.0, 2)];
@@ -111,6 +111,6 @@ async fn a_task_starts_in_an_idle_multi_paxos_group() {
         .wait_for_single_task(Epoch::ZERO, |node| cluster.node(node))
         .await;
     cluster.stop(NodeId(1)).await;
-    timeout(PATIENCE, supervisor).await.unwrap().unwrap();
+    timeout(WAIT_LIMIT, supervisor).await.unwrap().unwrap();
     assert!(tasks.0.lock().unwrap().is_empty());
 }

@@ -4,7 +4,7 @@ use super::{
     hosts::{Hosts, Sum, add, session},
     starts::{Alone, NODE},
 };
-use crate::cluster::{PATIENCE, made, until};
+use crate::cluster::{WAIT_LIMIT, retry_change, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, NodeId, Sequence,
@@ -25,9 +25,9 @@ async fn get(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let question = format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n");
     stream.write_all(question.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 /// Removes a node from a recently active group, and makes the node notice.
@@ -36,48 +36,52 @@ async fn remove(hosts: &Hosts, group: u32, node: u16) {
     add(&mut session(&client, group).await, 1).await;
     let (group, node) = (GroupId(group), NodeId(node));
     let operator = operator.group(group);
-    made(|left| operator.remove(node, left)).await;
+    retry_change(|remaining| operator.remove(node, remaining)).await;
     // On a slow machine the group may be quiescent by now. A request wakes the replica, which then
     // misses its leader.
-    let _ = client.group(group).read_at(node, "", PATIENCE).await;
+    let _ = client.group(group).read_at(node, "", WAIT_LIMIT).await;
 }
 
 /// Operators see this in the list of nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_shows_that_its_disk_is_full() {
-    let alone = Alone::new();
-    let host = alone.host().await;
+    let single_host = Alone::new();
+    let host = single_host.host().await;
     let settings = ReplicaSettings::<Raft>::new(GroupId(7), [NODE]);
     let started = host.start_replica(settings, Limits::default(), Sum::default());
     let replica = started.await.unwrap();
     replica.wait_until_ready().await.unwrap();
-    let identity = alone.cluster.authority().issue(Role::Operator).unwrap();
+    let identity = single_host
+        .cluster
+        .authority()
+        .issue(Role::Operator)
+        .unwrap();
     let addresses = [(NODE, host.address())].into();
     let limits = net_quic::Limits::default();
     let operator = Client::connect(addresses, &identity, limits, None).unwrap();
-    let shows = async |is_full: bool| {
+    let until_reported = async |is_full: bool| {
         let field = format!("\"disk_full\":{is_full}");
-        let seen = async {
+        let reported = async {
             while !operator
-                .inspect(NODE, PATIENCE)
+                .inspect(NODE, WAIT_LIMIT)
                 .await
                 .unwrap()
                 .contains(&field)
             {}
         };
-        let seen = timeout(PATIENCE, seen).await;
-        assert!(seen.is_ok(), "it never shows {field}");
+        let reported = timeout(WAIT_LIMIT, reported).await;
+        assert!(reported.is_ok(), "it never shows {field}");
     };
-    shows(false).await;
-    alone.files.fill(true);
+    until_reported(false).await;
+    single_host.files.fill(true);
     let call = replica
         .handle()
         .call(ClientId(1), Sequence(0), Bytes::new());
-    shows(true).await;
-    alone.files.fill(false);
-    shows(false).await;
-    let answer = call.await;
-    assert!(matches!(answer, Answer::Done(_)), "{answer:?}");
+    until_reported(true).await;
+    single_host.files.fill(false);
+    until_reported(false).await;
+    let response = call.await;
+    assert!(matches!(response, Answer::Done(_)), "{response:?}");
     replica.shutdown().await.unwrap();
     host.shutdown().await;
 }
@@ -103,16 +107,16 @@ async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     let host = &hosts.hosts[&2];
     let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
     remove(&hosts, 7, 2).await;
-    let shows = |line: &str| host.metrics().contains(line);
+    let has_metric = |line: &str| host.metrics().contains(line);
     until("it knows no leader of group 7", || {
-        shows("\nconsensus_leader_known{group=\"7\"} 0")
+        has_metric("\nconsensus_leader_known{group=\"7\"} 0")
     })
     .await;
     until("it is not compared with the others", || {
-        !shows("\nconsensus_log_applied_index{group=\"7\"}")
+        !has_metric("\nconsensus_log_applied_index{group=\"7\"}")
     })
     .await;
-    assert!(shows("\nconsensus_log_applied_index{group=\"8\"}"));
+    assert!(has_metric("\nconsensus_log_applied_index{group=\"8\"}"));
     until_ready(address).await;
 }
 
@@ -121,15 +125,15 @@ async fn until_ready(address: SocketAddr) {
         response if response.starts_with("HTTP/1.1 200") => Ok(()),
         response => Err(response),
     };
-    retry(PATIENCE, probe).await;
+    retry(WAIT_LIMIT, probe).await;
 }
 
 /// A start function may return only the replicas. Readiness probes and log reclamation must
 /// continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() {
-    let alone = Alone::new();
-    let host = alone.host().await;
+    let single_host = Alone::new();
+    let host = single_host.host().await;
     let address = host.monitor(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mut replicas = Vec::new();
     for group in [7, 8] {
@@ -144,7 +148,7 @@ async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() 
     }
     let has_ended = || std::net::TcpStream::connect(address).is_err();
     until("the host has stopped", has_ended).await;
-    alone.host().await.shutdown().await;
+    single_host.host().await.shutdown().await;
 }
 
 /// Otherwise the alert for lost peers would never clear.
@@ -156,10 +160,10 @@ async fn an_initial_member_removed_from_all_groups_is_not_a_lost_peer() {
         remove(&hosts, group, 3).await;
     }
     hosts.stop(3).await;
-    let shows = |peer| {
+    let has_peer_metric = |peer| {
         let line = format!("\nconsensus_peer_connected{{peer=\"{peer}\"}}");
         hosts.hosts[&1].metrics().contains(&line)
     };
-    until("node 3 no longer counts as lost", || !shows(3)).await;
-    assert!(shows(2));
+    until("node 3 no longer counts as lost", || !has_peer_metric(3)).await;
+    assert!(has_peer_metric(2));
 }

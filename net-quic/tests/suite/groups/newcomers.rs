@@ -2,7 +2,7 @@
 //! docs/operating/lost-disk.md for one whose disk is lost.
 
 use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
-use crate::cluster::{CLUSTER, PATIENCE, in_virtual_time, made, until};
+use crate::cluster::{CLUSTER, WAIT_LIMIT, in_virtual_time, retry_change, until};
 use consensus_core::{GroupId, NodeId, runtime::Management as _, service::replicated_log::Limits};
 use net_quic::{
     Client, ClusterCa, ClusterDir, Role, member,
@@ -74,7 +74,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let new_member = || member(node_3, disk, cluster.address(NodeId(3)));
         let operator = |group| cluster.operator().unwrap().group(group);
         let of_group = operator(GROUP);
-        made(|remaining| of_group.readmit(new_member(), remaining)).await;
+        retry_change(|remaining| of_group.readmit(new_member(), remaining)).await;
         sleep(PORT_RELEASE).await;
         let host = cluster.start_host(settings).await.unwrap();
         // The program starts as usual.
@@ -87,7 +87,7 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             .await;
             replicas.insert((node_3, group), replica);
         }
-        made(|remaining| of_group.promote(node_3, remaining)).await;
+        retry_change(|remaining| of_group.promote(node_3, remaining)).await;
 
         // The new disk connects before group 0 knows its members.
         replicas.retain(|(node, _), _| *node != node_1);
@@ -121,10 +121,10 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             let settings = ReplicaSettings::new(*group, INITIAL_MEMBERS);
             let replica = start(&cluster, &hosts[&node_2], settings).await;
             let operator = operator(*group);
-            made(|remaining| operator.readmit(new_member(), remaining)).await;
-            made(|remaining| operator.promote(node_3, remaining)).await;
+            retry_change(|remaining| operator.readmit(new_member(), remaining)).await;
+            retry_change(|remaining| operator.promote(node_3, remaining)).await;
             replica.shutdown().await.unwrap();
-            forgotten.patience = PATIENCE;
+            forgotten.patience = WAIT_LIMIT;
             assert_eq!(&forgotten.repeat("1").await.unwrap()[..], b"2");
         }
         drop((replicas, hosts, host));
@@ -169,7 +169,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
         assert_eq!(add(&mut session, 1).await, 2);
         // The next leader needs another node's vote.
         let group = client.group(GROUP);
-        let transfer = group.transfer_leadership(Some(node_2), PATIENCE).await;
+        let transfer = group.transfer_leadership(Some(node_2), WAIT_LIMIT).await;
         assert_eq!(transfer, Ok(node_2));
         let (replica, host) = hosts.remove(&node_2).unwrap();
         drop(replica);
@@ -251,8 +251,8 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     )
     .await;
     let new_member = member(node, replica.disk(), address);
-    made(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
-    made(|remaining| operator.promote(node, remaining)).await;
+    retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
+    retry_change(|remaining| operator.promote(node, remaining)).await;
     hosts.insert(node, (replica, host));
 
     // A lost disk.
@@ -264,7 +264,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let settings = cluster.host_settings(node).unwrap();
     let disk = node::init(&cluster.data(node), settings.cluster, node).unwrap();
     let new_member = member(node, disk, cluster.address(NodeId(3)));
-    made(|remaining| operator.readmit(new_member.clone(), remaining)).await;
+    retry_change(|remaining| operator.readmit(new_member.clone(), remaining)).await;
     until("the port is free", || {
         UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
     })
@@ -276,7 +276,7 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
         ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
     )
     .await;
-    made(|remaining| operator.promote(node, remaining)).await;
+    retry_change(|remaining| operator.promote(node, remaining)).await;
     hosts.insert(node, (replica, host));
 
     // A quorum is three of four, so both new disks must vote.
@@ -298,8 +298,8 @@ async fn add_fourth(hosts: &mut Hosts, groups: [GroupId; 2]) {
         let disk = hosts.replicas[&(4, group.0)].disk();
         let new_member = member(node, disk, hosts.addresses[&node]);
         let operator = hosts.client(Role::Operator).group(group);
-        made(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
-        made(|remaining| operator.promote(node, remaining)).await;
+        retry_change(|remaining| operator.add_learner(new_member.clone(), remaining)).await;
+        retry_change(|remaining| operator.promote(node, remaining)).await;
     }
 }
 
@@ -332,7 +332,7 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
     let operator = hosts.client(Role::Operator);
     for group in groups {
         let operator = operator.group(group);
-        made(|remaining| operator.remove(four, remaining)).await;
+        retry_change(|remaining| operator.remove(four, remaining)).await;
     }
     hosts.stop(4).await;
     let is_free = |address| UdpSocket::bind(address).is_ok();
@@ -341,9 +341,10 @@ async fn a_host_that_has_missed_the_change_of_a_disk_follows_the_node_with_the_n
     for group in groups {
         let operator = operator.group(group);
         // A busy machine may elect another leader meanwhile.
-        let transfer =
-            async { while operator.transfer_leadership(Some(four), PATIENCE).await != Ok(four) {} };
-        tokio::time::timeout(PATIENCE, transfer).await.unwrap();
+        let transfer = async {
+            while operator.transfer_leadership(Some(four), WAIT_LIMIT).await != Ok(four) {}
+        };
+        tokio::time::timeout(WAIT_LIMIT, transfer).await.unwrap();
     }
 
     until("the port is free", || is_free(hosts.addresses[&NodeId(1)])).await;

@@ -1,7 +1,7 @@
 //! How clients find the nodes of a group.
 
 use super::hosts::{Hosts, INITIAL_MEMBERS, add, session};
-use crate::cluster::{PATIENCE, made};
+use crate::cluster::{WAIT_LIMIT, retry_change};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{Client, Limits, Role, member, node::ReplicaSettings};
 
@@ -17,9 +17,9 @@ async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let disk = hosts.replicas[&(4, 7)].disk();
     let four = member(NodeId(4), disk, hosts.addresses[&NodeId(4)]);
     let operator = hosts.client(Role::Operator).group(GroupId(7));
-    made(|remaining| operator.add_learner(four.clone(), remaining)).await;
-    made(|remaining| operator.promote(NodeId(4), remaining)).await;
-    let transfer = operator.transfer_leadership(Some(NodeId(4)), PATIENCE);
+    retry_change(|remaining| operator.add_learner(four.clone(), remaining)).await;
+    retry_change(|remaining| operator.promote(NodeId(4), remaining)).await;
+    let transfer = operator.transfer_leadership(Some(NodeId(4)), WAIT_LIMIT);
     assert_eq!(transfer.await, Ok(NodeId(4)));
 
     let identity = hosts.dir.authority().issue(Role::Client).unwrap();

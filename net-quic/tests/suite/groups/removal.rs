@@ -1,7 +1,7 @@
 //! Replicas that are removed and come back.
 
-use super::hosts::{Hosts, INITIAL_MEMBERS, SOON, add, session};
-use crate::cluster::{PATIENCE, in_virtual_time, made, until};
+use super::hosts::{Hosts, INITIAL_MEMBERS, SHORT_TIMEOUT, add, session};
+use crate::cluster::{WAIT_LIMIT, in_virtual_time, retry_change, until};
 use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{
     Role, member,
@@ -58,15 +58,15 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
             .try_start(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
             .await
             .unwrap();
-        seven.patience = PATIENCE;
+        seven.patience = WAIT_LIMIT;
         let decided = seven.repeat("1").await.unwrap();
         assert_eq!(&decided[..], b"2");
         let replica = &hosts.replicas[&(3, 7)];
         assert_ne!(replica.disk(), hosts.hosts[&3].disk());
         let new_member = member(NodeId(3), replica.disk(), hosts.addresses[&NodeId(3)]);
         let group = operator.group(GROUP);
-        made(|remaining| group.readmit(new_member.clone(), remaining)).await;
-        made(|remaining| group.promote(NodeId(3), remaining)).await;
+        retry_change(|remaining| group.readmit(new_member.clone(), remaining)).await;
+        retry_change(|remaining| group.promote(NodeId(3), remaining)).await;
         hosts
             .replicas
             .remove(&(2, 7))
@@ -115,7 +115,7 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     hosts.start_host(1).await;
     let remaining: Vec<_> = hosts.hosts[&1].groups().iter().map(|g| g.group).collect();
     assert_eq!(remaining, [GroupId(8)]);
-    let mut removed_session = client.group(GROUP).session(SOON / 10).await;
+    let mut removed_session = client.group(GROUP).session(SHORT_TIMEOUT / 10).await;
     assert!(removed_session.as_mut().is_err(), "no node has it");
     let first = hosts.hosts[&1].remove(GroupId(0)).await;
     assert!(matches!(first, Err(StartError::Permanent { .. })));

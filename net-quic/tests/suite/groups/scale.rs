@@ -49,22 +49,26 @@ async fn start_all(host: &Host, groups: u32) -> Result<Vec<ReplicaNode<Raft>>, S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_start_together_all_serve() {
-    let wanted = env::var("HOSTED_GROUPS").ok();
-    let groups: u32 = wanted.as_ref().map_or(30, |groups| groups.parse().unwrap());
+    let requested = env::var("HOSTED_GROUPS").ok();
+    let groups: u32 = requested
+        .as_ref()
+        .map_or(30, |groups| groups.parse().unwrap());
     let hosts = Hosts::start().await;
-    let (before, began) = (memory(), Instant::now());
-    let [one, two, three] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], groups));
-    let replicas = tokio::try_join!(one, two, three).unwrap();
-    let started = began.elapsed();
+    let (before, started_at) = (memory(), Instant::now());
+    let [node_1, node_2, node_3] = [1, 2, 3].map(|id| start_all(&hosts.hosts[&id], groups));
+    let replicas = tokio::try_join!(node_1, node_2, node_3).unwrap();
+    let started = started_at.elapsed();
     // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
     // one.
     let all = replicas.0.iter().chain(&replicas.1).chain(&replicas.2);
     let ready = join_all(all.map(|replica| replica.wait_until_ready())).await;
     assert!(ready.iter().all(Option::is_some));
-    let ready = began.elapsed();
+    let ready = started_at.elapsed();
     // Other tests may have freed memory meanwhile.
-    let each = memory().saturating_sub(before) / u64::from(3 * groups);
-    println!("{groups} groups: started in {started:?}, led in {ready:?}, {each} KiB a replica");
+    let bytes_per_replica = memory().saturating_sub(before) / u64::from(3 * groups);
+    println!(
+        "{groups} groups: started in {started:?}, led in {ready:?}, {bytes_per_replica} KiB a replica"
+    );
     let client = hosts.client(Role::Client);
     let served = (1..=groups).map(|group| {
         let client = &client;
@@ -72,24 +76,24 @@ async fn groups_that_start_together_all_serve() {
     });
     let served = futures_util::stream::iter(served).buffer_unordered(50);
     assert!(served.all(|sum| async move { sum == 1 }).await);
-    println!("all have served after {:?}", began.elapsed());
+    println!("all have served after {:?}", started_at.elapsed());
     let leaders = replicas
         .0
         .iter()
         .map(|replica| replica.progress().leadership.leader);
-    let led = |node| {
+    let groups_led_by = |node| {
         leaders
             .clone()
             .filter(|leader| *leader == Some(NodeId(node)))
             .count()
     };
-    println!("led by nodes 1, 2, 3: {:?}", [1, 2, 3].map(led));
-    if wanted.is_some() {
+    println!("led by nodes 1, 2, 3: {:?}", [1, 2, 3].map(groups_led_by));
+    if requested.is_some() {
         // The groups are quiescent by then.
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let (before, began) = (cpu_time(), Instant::now());
+        let (before, started_at) = (cpu_time(), Instant::now());
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let used = (cpu_time() - before).div_duration_f64(began.elapsed()) / 3.0;
+        let used = (cpu_time() - before).div_duration_f64(started_at.elapsed()) / 3.0;
         println!("idle: {:.1} % of a core for each node", 100.0 * used);
     }
 }

@@ -1,7 +1,7 @@
 //! Session expiry on hosts.
 
 use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, session};
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use consensus_core::{GroupId, service::replicated_log::Limits};
 use net_quic::{Role, node::ReplicaSettings};
 use raft::Raft;
@@ -11,7 +11,7 @@ async fn a_pool_replaces_a_session_that_has_expired_while_it_was_idle() {
     let mut hosts = Hosts::start().await;
     start(&mut hosts, 2).await;
     let client = hosts.client(Role::Client);
-    let pool = client.group(GroupId(1)).session_pool(PATIENCE);
+    let pool = client.group(GroupId(1)).session_pool(WAIT_LIMIT);
     assert_eq!(&pool.call("1").await.unwrap()[..], b"1");
     let _others = (session(&client, 1).await, session(&client, 1).await);
     assert_eq!(&pool.call("2").await.unwrap()[..], b"3");

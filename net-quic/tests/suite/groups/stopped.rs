@@ -4,7 +4,7 @@ use super::{
     hosts::Sum,
     starts::{Alone, NODE},
 };
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, GroupId, Sequence,
@@ -84,7 +84,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
             running = host().await;
         }
         let busy = start(&running, 2, Sum::default()).await;
-        let written = timeout(3 * PATIENCE, async {
+        let written = timeout(3 * WAIT_LIMIT, async {
             for sequence in 1.. {
                 let added = add(&busy, 1_000_000 * start_number + sequence, 0).await;
                 assert_eq!(added, sum("0"));
@@ -139,7 +139,7 @@ fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
 
         // This is not a performance bound: shutdown would hang forever if it needed the blocking
         // pool.
-        let result = timeout(3 * PATIENCE, host.shutdown()).await;
+        let result = timeout(3 * WAIT_LIMIT, host.shutdown()).await;
         result.expect("the host ends");
         healthy.shutdown().await.expect("its application is well");
         for replica in replicas {

@@ -1,7 +1,7 @@
 //! A single-group node becomes a host, and a client of the previous release keeps working.
 
 use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add};
-use crate::cluster::{PATIENCE, until};
+use crate::cluster::{WAIT_LIMIT, until};
 use consensus_core::{GroupId, Lsn, NodeId, service::replicated_log::Limits};
 use net_quic::{
     Client, Role,
@@ -30,7 +30,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         ..net_quic::Limits::default()
     };
     let client = Client::connect(hosts.addresses.clone(), &identity, limits, None).unwrap();
-    let mut session = client.session(PATIENCE).await.unwrap();
+    let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(add(&mut session, 1).await, 1);
     // Switch one at a time, so that nodes and hosts serve the same group.
     for (id, node) in (1..=3).zip(nodes) {
@@ -46,7 +46,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         assert_eq!(add(&mut session, 1).await, 1 + u64::from(id));
     }
     hosts.start_groups([1]).await;
-    let other = client.group(GroupId(1)).session(PATIENCE / 20).await;
+    let other = client.group(GroupId(1)).session(WAIT_LIMIT / 20).await;
     let reason = other.unwrap_err().to_string();
     assert!(reason.contains("only one group"), "{reason}");
     until("it has records of that group", || {

@@ -52,7 +52,7 @@ impl FaultInjector {
         let targets = targets.iter().copied().filter(|n| running.contains(n));
         let targets: Vec<_> = targets.collect();
         nodes.keep_counters(&targets).await;
-        self.ask_about_full_disks(&targets, nodes).await;
+        self.record_full_disks(&targets, nodes).await;
         for node in &targets {
             self.slowing.retain(|(_, slowed), _| slowed != node);
             nodes.disk(*node, &command).await?;
@@ -100,9 +100,9 @@ impl FaultInjector {
 
     /// Records which disks became full. Only the processes know, and those in `exiting` are about to
     /// exit.
-    pub(super) async fn ask_about_full_disks(&mut self, exiting: &[NodeId], nodes: &mut Nodes) {
+    pub(super) async fn record_full_disks(&mut self, exiting: &[NodeId], nodes: &mut Nodes) {
         let (alive, stopped) = (nodes.alive(), nodes.stopped());
-        for (fault, targets) in self.lasting() {
+        for (fault, targets) in self.active_faults() {
             if !matches!(self.faults()[fault].fault, Fault::Enospc(_)) {
                 continue;
             }
@@ -169,7 +169,7 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         for node in targets {
             if nodes.alive().contains(node) {
-                self.ask_about_full_disks(&[*node], nodes).await;
+                self.record_full_disks(&[*node], nodes).await;
                 // A clean stop seals the log. Otherwise damage in the last record could not be distinguished
                 // from an incomplete write.
                 nodes.halt(*node).await?;

@@ -4,10 +4,10 @@ use super::{
     attack::Attack,
     cuts::Cuts,
     disk,
-    links::tell,
-    process::Slowing,
+    links::send_link_commands,
+    process::ThrottledProcess,
     roles::{KilledTargets, Roles},
-    schedule::{Edge, Moment, Schedule},
+    schedule::{Edge, FaultEvent, Schedule},
 };
 use crate::{
     algorithms::Catalogue,
@@ -57,7 +57,7 @@ pub(crate) struct FaultInjector {
     /// Disks that became full, by fault and node, recorded before their process was stopped.
     pub(super) full: SortedSet<(usize, NodeId)>,
     /// Slowed processes, by fault and node.
-    pub(super) slowing: SortedMap<(usize, NodeId), Slowing>,
+    pub(super) slowing: SortedMap<(usize, NodeId), ThrottledProcess>,
     attacks: SortedMap<usize, Vec<Attack>>,
     reports: SortedMap<usize, FaultReport>,
 }
@@ -91,8 +91,8 @@ impl FaultInjector {
     }
 
     /// The start and end of every fault, in chronological order.
-    pub(crate) fn moments(&self) -> Vec<Moment> {
-        self.schedule.moments.clone()
+    pub(crate) fn events(&self) -> Vec<FaultEvent> {
+        self.schedule.events.clone()
     }
 
     /// An error for a node that exited although no fault should have killed it.
@@ -125,7 +125,7 @@ impl FaultInjector {
     /// If the fault cannot be injected, which invalidates the run.
     pub(crate) async fn act(
         &mut self,
-        moment: Moment,
+        moment: FaultEvent,
         now: Duration,
         targets: Vec<NodeId>,
         nodes: &mut Nodes,
@@ -226,7 +226,7 @@ impl FaultInjector {
     }
 
     /// The active faults with their targets, in the order in which they began.
-    pub(super) fn lasting(&self) -> Vec<(usize, Vec<NodeId>)> {
+    pub(super) fn active_faults(&self) -> Vec<(usize, Vec<NodeId>)> {
         let active = self.affected.iter();
         let mut active: Vec<_> = active.map(|(f, targets)| (*f, targets.clone())).collect();
         let injected_at = |fault: &usize| self.reports.get(fault).map_or(0.0, |report| report.at_s);
@@ -235,7 +235,7 @@ impl FaultInjector {
     }
 
     /// Whether the targets return to service at this moment, and so need to catch up.
-    pub(crate) fn brings_back(&self, moment: Moment) -> bool {
+    pub(crate) fn brings_back(&self, moment: FaultEvent) -> bool {
         let fault = &self.schedule.faults[moment.fault].fault;
         match moment.edge {
             Edge::Heal => matches!(
@@ -284,7 +284,7 @@ impl FaultInjector {
             FaultFamily::Link => self.degrade_links(kind, nodes).await,
             FaultFamily::Partition => {
                 let commands = self.cut(fault, kind, &targets);
-                tell(nodes, &commands).await
+                send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
                 self.inject_disk_faults(fault, spec, &targets, nodes).await
@@ -315,7 +315,7 @@ impl FaultInjector {
             FaultFamily::Link => self.restore_links(kind, nodes).await,
             FaultFamily::Partition => {
                 let commands = self.cuts.end(fault);
-                tell(nodes, &commands).await
+                send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
                 self.clear_disk_faults(fault, spec, &affected, nodes).await
@@ -357,7 +357,7 @@ impl FaultInjector {
         }
         self.start_together(&down, nodes).await?;
         for node in running {
-            self.ask_about_full_disks(&[node], nodes).await;
+            self.record_full_disks(&[node], nodes).await;
             nodes.halt(node).await?;
             self.start_together(&[node], nodes).await?;
         }
@@ -386,8 +386,8 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let links = self.qualities().map(|command| (node, command));
         let links: Vec<_> = links.chain(self.cuts.at(node)).collect();
-        tell(nodes, &links).await?;
-        for (fault, targets) in self.lasting() {
+        send_link_commands(nodes, &links).await?;
+        for (fault, targets) in self.active_faults() {
             if !targets.contains(&node) {
                 continue;
             }
@@ -516,7 +516,7 @@ mod tests {
         let catalogue = Catalogue::of::<Shipped>();
         let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
         let mut nodes = Nodes::of(Command::new("true"), Duration::ZERO);
-        let (inject, late_time) = (injector.moments()[0], Duration::from_millis(2_001));
+        let (inject, late_time) = (injector.events()[0], Duration::from_millis(2_001));
         let injection = injector.act(inject, late_time, vec![NodeId(1)], &mut nodes);
         injection.await.expect("there is nothing to do");
         assert_eq!(nodes.alive(), [NodeId(1)]);

@@ -22,7 +22,7 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let (property, value) = quality(fault)?;
         let all = (1..=self.nodes).map(|node| (NodeId(node), format!("{property} {value}")));
-        tell(nodes, &all.collect::<Vec<_>>()).await
+        send_link_commands(nodes, &all.collect::<Vec<_>>()).await
     }
 
     /// Restores a link property to the value of `--link`, or of another active fault.
@@ -40,12 +40,12 @@ impl FaultInjector {
             let all = (1..=self.nodes).map(NodeId);
             commands.extend(all.map(|node| (node, reapplied.clone())));
         }
-        tell(nodes, &commands).await
+        send_link_commands(nodes, &commands).await
     }
 
     /// The commands of the active link faults, oldest first.
     pub(super) fn qualities(&self) -> impl Iterator<Item = String> {
-        let active = self.lasting().into_iter();
+        let active = self.active_faults().into_iter();
         let active = active.filter_map(|(fault, _)| quality(&self.faults()[fault].fault).ok());
         active.map(|(property, value)| format!("{property} {value}"))
     }
@@ -119,7 +119,10 @@ fn quality(fault: &Fault) -> anyhow::Result<(&'static str, String)> {
 
 /// Sends link commands to the nodes. A node that is down gets them when it starts, and a paused one
 /// when it resumes.
-pub(super) async fn tell(nodes: &mut Nodes, commands: &[(NodeId, String)]) -> anyhow::Result<()> {
+pub(super) async fn send_link_commands(
+    nodes: &mut Nodes,
+    commands: &[(NodeId, String)],
+) -> anyhow::Result<()> {
     let alive = nodes.alive();
     for (node, command) in commands.iter().filter(|(node, _)| alive.contains(node)) {
         if nodes.postpone(*node, command) {

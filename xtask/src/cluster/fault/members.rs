@@ -34,7 +34,7 @@ impl FaultInjector {
                     change(nodes, &Change::Remove(*node)).await?;
                     let removed_after = started_at.elapsed();
                     if nodes.alive().contains(node) {
-                        self.ask_about_full_disks(&[*node], nodes).await;
+                        self.record_full_disks(&[*node], nodes).await;
                         nodes.halt(*node).await?;
                     }
                     Ok(format!(

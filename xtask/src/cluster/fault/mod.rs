@@ -12,4 +12,4 @@ mod schedule;
 mod tamper;
 
 pub(crate) use injector::FaultInjector;
-pub(crate) use schedule::{Moment, Schedule};
+pub(crate) use schedule::{FaultEvent, Schedule};

@@ -2,7 +2,7 @@
 
 use super::{
     injector::{FaultInjector, SLICE},
-    links::tell,
+    links::send_link_commands,
 };
 use crate::cluster::nodes::Nodes;
 use anyhow::anyhow;
@@ -21,7 +21,7 @@ impl FaultInjector {
         match kind {
             Fault::Kill(target) => {
                 self.killed_as.killed(*target, targets);
-                self.ask_about_full_disks(targets, nodes).await;
+                self.record_full_disks(targets, nodes).await;
                 for node in targets {
                     self.slowing.retain(|(_, slowed), _| slowed != node);
                     nodes.kill(*node).await?;
@@ -41,7 +41,9 @@ impl FaultInjector {
 
     /// Slows down a node's current process.
     pub(super) fn slow_down(&mut self, fault: usize, node: NodeId, times: u32, nodes: &Nodes) {
-        let throttled = nodes.pid(node).map(|pid| Slowing::begin(pid, times));
+        let throttled = nodes
+            .pid(node)
+            .map(|pid| ThrottledProcess::begin(pid, times));
         self.slowing
             .extend(throttled.map(|throttled| ((fault, node), throttled)));
     }
@@ -76,16 +78,16 @@ pub(super) async fn resume(targets: &[NodeId], nodes: &mut Nodes) -> anyhow::Res
         let commands = nodes.resume(*node)?.into_iter();
         missed.extend(commands.map(|command| (*node, command)));
     }
-    tell(nodes, &missed).await
+    send_link_commands(nodes, &missed).await
 }
 
 /// A process that runs only one slice in several. Dropping this lets it run normally.
-pub(super) struct Slowing {
+pub(super) struct ThrottledProcess {
     pid: u32,
     task: JoinHandle<()>,
 }
 
-impl Slowing {
+impl ThrottledProcess {
     fn begin(pid: u32, times: u32) -> Self {
         let task = tokio::spawn(async move {
             loop {
@@ -100,7 +102,7 @@ impl Slowing {
     }
 }
 
-impl Drop for Slowing {
+impl Drop for ThrottledProcess {
     fn drop(&mut self) {
         self.task.abort();
         signal(self.pid, Signal::CONT);

@@ -21,7 +21,7 @@ pub(crate) enum Edge {
 
 /// A moment at which a fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct FaultEvent {
     /// Time since measurement began.
     pub(crate) at: Duration,
     /// Whether the fault begins or ends.
@@ -30,7 +30,7 @@ pub(crate) struct Moment {
     pub(crate) fault: usize,
 }
 
-impl Moment {
+impl FaultEvent {
     /// Whether a fault begins.
     pub(crate) fn is_injection(&self) -> bool {
         self.edge == Edge::Inject
@@ -43,7 +43,7 @@ pub(crate) struct Schedule {
     /// In the order in which they were given.
     pub(crate) faults: Vec<FaultSpec>,
     /// In chronological order.
-    pub(crate) moments: Vec<Moment>,
+    pub(crate) events: Vec<FaultEvent>,
 }
 
 impl Schedule {
@@ -72,13 +72,13 @@ impl Schedule {
                     refusal(format!("--fault '{text}' cannot be injected: {cause}"))
                 })?;
             let offset = start_offset(spec.when);
-            schedule.moments.push(Moment {
+            schedule.events.push(FaultEvent {
                 at: offset,
                 edge: Edge::Inject,
                 fault,
             });
             if let Some(duration) = spec.lasting {
-                schedule.moments.push(Moment {
+                schedule.events.push(FaultEvent {
                     at: offset + duration,
                     edge: Edge::Heal,
                     fault,
@@ -86,7 +86,7 @@ impl Schedule {
             }
             schedule.faults.push(spec);
         }
-        schedule.moments.sort_unstable();
+        schedule.events.sort_unstable();
         schedule.others_follow_damage()?;
         Ok(schedule)
     }
@@ -143,7 +143,7 @@ impl Schedule {
     /// A member can be readmitted only when its disk was damaged before.
     fn others_follow_damage(&self) -> anyhow::Result<()> {
         let mut damaged: SortedSet<Option<Target>> = SortedSet::new();
-        let injections = self.moments.iter().filter(|moment| moment.is_injection());
+        let injections = self.events.iter().filter(|moment| moment.is_injection());
         for moment in injections {
             let spec = &self.faults[moment.fault];
             match &spec.fault {
@@ -247,7 +247,7 @@ mod tests {
         let schedule = schedule(&["isolate:2@3s+2s", "kill:leader@1s", "isolate:2@5s"])
             .expect("all can be done");
         let moments: Vec<_> = schedule
-            .moments
+            .events
             .iter()
             .map(|moment| (moment.at.as_secs(), moment.edge, moment.fault))
             .collect();

@@ -6,7 +6,9 @@ use bench::report::{environment::cpu_in, model::Machine};
 /// Queries the machine, as Linux or as macOS. A value that it does not report stays unknown.
 pub(super) async fn describe(shell: &Shell, name: String) -> Machine {
     let query = async |script: &str| {
-        let output = shell.ask(&format!("{{ {script}; }} 2>/dev/null")).await;
+        let output = shell
+            .run_script(&format!("{{ {script}; }} 2>/dev/null"))
+            .await;
         output.ok().filter(|output| !output.is_empty())
     };
     let number = async |script: &str| query(script).await?.trim().parse::<u64>().ok();
@@ -37,13 +39,13 @@ mod tests {
         let shells = OpenShells::default();
         let shell = Shell::open(&stand_in("exec sh -c \"$2\""), &shells).await;
         let shell = shell.expect("there is a shell");
-        shell.tell("nproc() { echo 96; }");
+        shell.enqueue_script("nproc() { echo 96; }");
         let machine = describe(&shell, "db1".to_owned()).await;
         assert_eq!(machine.cores, Some(96));
         assert!(machine.memory_bytes > Some(1 << 26), "{machine}");
         assert!(machine.to_string().contains("Linux"), "{machine}");
 
-        shell.tell("unset -f nproc; PATH=/nonexistent");
+        shell.enqueue_script("unset -f nproc; PATH=/nonexistent");
         assert_eq!(describe(&shell, String::new()).await, Machine::default());
     }
 }

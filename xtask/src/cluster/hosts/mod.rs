@@ -114,7 +114,7 @@ impl Hosts {
         for host in &self.0 {
             let directory = host.directory(name);
             host.shell
-                .tell(&clear(&directory, &format!("{directory}/*.pid")));
+                .enqueue_script(&clear(&directory, &format!("{directory}/*.pid")));
         }
     }
 
@@ -152,11 +152,11 @@ impl Host {
         let ssh = Ssh::new(ssh, &spec.ssh);
         let shell = Shell::open(&ssh, shells).await;
         let shell = shell.context("cannot be reached by ssh")?;
-        let system = shell.ask("uname -sm").await?.trim().to_owned();
+        let system = shell.run_script("uname -sm").await?.trim().to_owned();
         let directory = &spec.directory;
         let mkdir_script =
             format!("umask 077; mkdir -p {directory} && mktemp -d {directory}/xtask-XXXXXX");
-        let created = shell.ask(&mkdir_script).await;
+        let created = shell.run_script(&mkdir_script).await;
         let base = created
             .with_context(|| {
                 format!("cannot create a directory in {directory}; choose another with folder=PATH")
@@ -166,7 +166,7 @@ impl Host {
         // From here on the shell cleans up, whatever ends the connection.
         let clear = clear(&base, &format!("{base}/*/*.pid"));
         let clean = format!("trap '{clear}' EXIT; trap exit HUP INT TERM PIPE");
-        shell.ask(&clean).await?;
+        shell.run_script(&clean).await?;
         let mut host = Self {
             program: format!("{base}/program"),
             spec: spec.clone(),
@@ -202,7 +202,7 @@ impl Host {
     /// The machine's error output if the program does not run.
     async fn try_out(&self, program: &str) -> anyhow::Result<()> {
         let probe_command = format!("{program} node --help > /dev/null");
-        self.shell.ask(&probe_command).await.map(drop)
+        self.shell.run_script(&probe_command).await.map(drop)
     }
 
     async fn copy_program(&self) -> anyhow::Result<()> {
@@ -234,7 +234,7 @@ impl Host {
     /// Whether the machine reports that the nodes' directory is in memory.
     async fn is_in_memory(&self) -> bool {
         let script = format!("stat -f -c %t {}", self.base);
-        let system = self.shell.ask(&script).await.unwrap_or_default();
+        let system = self.shell.run_script(&script).await.unwrap_or_default();
         u64::from_str_radix(system.trim(), 16).is_ok_and(is_memory)
     }
 
@@ -269,7 +269,7 @@ impl Host {
                 text.trim_end()
             ));
         }
-        self.shell.ask(&script).await.map(drop)
+        self.shell.run_script(&script).await.map(drop)
     }
 
     /// Formats a new disk for the node whose configuration is there.
@@ -280,7 +280,7 @@ impl Host {
         let (program, directory) = (&self.program, self.directory(name));
         let format_command =
             format!("{program} node --config {directory}/node-{node}.toml --format");
-        self.shell.ask(&format_command).await.map(drop)
+        self.shell.run_script(&format_command).await.map(drop)
     }
 
     /// Starts a node there, with its standard error in the local file `log`.
@@ -326,7 +326,7 @@ impl Host {
             Signal::CONT => "CONT",
             other => bail!("{other:?} cannot be sent to another machine"),
         };
-        self.shell.tell(&format!("kill -s {name} {pid}"));
+        self.shell.enqueue_script(&format!("kill -s {name} {pid}"));
         Ok(())
     }
 
@@ -336,11 +336,20 @@ impl Host {
     /// If the process is gone, or the system does not report them.
     pub(crate) async fn usage(&self, pid: u32) -> anyhow::Result<Usage> {
         if !self.system.starts_with("Linux") {
-            let time = self.shell.ask(&format!("ps -o time= -p {pid}")).await?;
+            let time = self
+                .shell
+                .run_script(&format!("ps -o time= -p {pid}"))
+                .await?;
             return Ok(proc::parse_ps(&time)?);
         }
-        let stat = self.shell.ask(&format!("cat /proc/{pid}/stat")).await?;
-        let status = self.shell.ask(&format!("cat /proc/{pid}/status")).await?;
+        let stat = self
+            .shell
+            .run_script(&format!("cat /proc/{pid}/stat"))
+            .await?;
+        let status = self
+            .shell
+            .run_script(&format!("cat /proc/{pid}/status"))
+            .await?;
         Ok(proc::parsed(&stat, &status)?)
     }
 }

@@ -43,7 +43,7 @@ impl OpenShells {
     }
 
     /// Waits until every shell has exited, for at most [`CLOSE_TIMEOUT`].
-    pub(crate) async fn ended(self) {
+    pub(crate) async fn wait_for_exit(self) {
         let mut tasks = std::mem::take(&mut *self.lock());
         let all = async { while tasks.join_next().await.is_some() {} };
         if timeout(CLOSE_TIMEOUT, all).await.is_err() {
@@ -78,7 +78,7 @@ impl Shell {
     ///
     /// # Errors
     /// The output of a script that fails; or that the connection was lost.
-    pub(super) async fn ask(&self, script: &str) -> anyhow::Result<String> {
+    pub(super) async fn run_script(&self, script: &str) -> anyhow::Result<String> {
         let (reply, receiver) = oneshot::channel();
         // If the shell has ended, the receiver below reports that.
         let _ = self.orders.send(Request {
@@ -92,7 +92,7 @@ impl Shell {
     }
 
     /// Executes a script after all earlier ones, without waiting.
-    pub(super) fn tell(&self, script: &str) {
+    pub(super) fn enqueue_script(&self, script: &str) {
         let _ = self.orders.send(Request {
             script: script.to_owned(),
             reply: None,
@@ -180,15 +180,21 @@ mod tests {
         // The shells end with it.
         let shells = OpenShells::default();
         let shell = shell(PLAIN, &shells).await;
-        shell.tell("x=7");
+        shell.enqueue_script("x=7");
         assert_eq!(
-            shell.ask("echo $x; printf end").await.expect("it works"),
+            shell
+                .run_script("echo $x; printf end")
+                .await
+                .expect("it works"),
             "7\nend"
         );
-        let error = shell.ask("echo no; false").await.expect_err("it fails");
+        let error = shell
+            .run_script("echo no; false")
+            .await
+            .expect_err("it fails");
         assert_eq!(error.to_string(), "no (status 1)");
         let text = "cat <<'E'\nline $x\nE\ntrue";
-        assert_eq!(shell.ask(text).await.expect("it works"), "line $x");
+        assert_eq!(shell.run_script(text).await.expect("it works"), "line $x");
     }
 
     #[tokio::test]
@@ -197,14 +203,14 @@ mod tests {
         let shells = OpenShells::default();
         let shell = shell(PLAIN, &shells).await;
         let error = shell
-            .ask("echo refused >&3; exit 3")
+            .run_script("echo refused >&3; exit 3")
             .await
             .expect_err("it is gone");
         assert!(
             error.to_string().contains("the connection was lost"),
             "{error}"
         );
-        let error = shell.ask("true").await.expect_err("it is gone");
+        let error = shell.run_script("true").await.expect_err("it is gone");
         assert_eq!(error.to_string(), "the connection was lost");
     }
 
@@ -213,7 +219,7 @@ mod tests {
     async fn a_shell_on_a_terminal_prints_no_prompts_and_exits() {
         let shells = OpenShells::default();
         let shell = shell(super::super::ssh::tests::TERMINAL, &shells).await;
-        let text = shell.ask("cat <<E\none\ntwo\nE").await;
+        let text = shell.run_script("cat <<E\none\ntwo\nE").await;
         assert_eq!(text.expect("it works"), "one\ntwo");
         drop(shell);
         let mut tasks = std::mem::take(&mut *shells.lock());
@@ -228,9 +234,9 @@ mod tests {
         let shells = OpenShells::default();
         let shell = shell(PLAIN, &shells).await;
         let trap = format!("trap 'echo bye > {}' EXIT", file.display());
-        shell.ask(&trap).await.expect("it works");
+        shell.run_script(&trap).await.expect("it works");
         drop(shell);
-        shells.ended().await;
+        shells.wait_for_exit().await;
         assert_eq!(
             std::fs::read_to_string(&file).expect("it was written"),
             "bye\n"

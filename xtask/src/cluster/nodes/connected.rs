@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_that_is_cut_off_is_named_also_when_it_tells_nothing() {
+    fn an_isolated_node_is_named_even_if_it_does_not_respond() {
         let nodes = [1, 2, 3].map(NodeId);
         let find_isolated = |connections: &[(u16, &[u16])]| {
             let lists = connections.iter();

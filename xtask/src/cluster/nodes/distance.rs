@@ -144,7 +144,7 @@ impl Nodes {
         .await;
         let measured = distances(&measured);
         let client_rtts = measured.iter().map(|node| node.client_rtt);
-        self.away = client_rtts.max().unwrap_or(FALLBACK_RTT);
+        self.max_client_rtt = client_rtts.max().unwrap_or(FALLBACK_RTT);
         let (longest, is_assumed) = longest(&measured, count + 1);
         if is_assumed {
             crate::output::eshowln!(

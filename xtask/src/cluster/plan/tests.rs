@@ -72,7 +72,7 @@ fn fault_enables_the_check_and_does_not_apply_to_baselines() {
     )
     .expect("it can be run");
     assert!(plans[0].check && !plans[1].check);
-    assert!(plans[1].faults.moments.is_empty() && plans[1].link.is_none());
+    assert!(plans[1].faults.events.is_empty() && plans[1].link.is_none());
     assert_eq!((plans[0].nodes, plans[1].nodes), (3, 1));
 }
 
@@ -87,7 +87,7 @@ fn node_without_durable_state_is_not_restarted() {
 }
 
 #[test]
-fn clients_wait_longer_where_links_are_long_unless_told_otherwise() {
+fn the_default_client_timeout_grows_with_link_delay() {
     for (line, timeout) in [
         ("", 1_000),
         ("--link delay=300ms", 7_000),

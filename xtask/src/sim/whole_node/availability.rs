@@ -84,7 +84,7 @@ pub(super) async fn majority_serves(
 }
 
 /// Writes to a restored or recovered cluster, cuts the power of all its machines, and reads again.
-pub(super) async fn keeps_new_writes(cluster: &Cluster) -> Result<(), Violation> {
+pub(super) async fn check_new_writes_survive(cluster: &Cluster) -> Result<(), Violation> {
     const PROPERTY: &str = "restored_cluster_keeps_writes";
     let (world, members) = (&cluster.world, cluster.members());
     if cluster.may_lose_one() {

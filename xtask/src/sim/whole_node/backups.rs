@@ -67,17 +67,17 @@ impl BackupCommand {
         let (path, options) = (&self.path, &self.options.clone().with_progress(progress));
         match self.group {
             _ if self.has_shards => {
-                let taken = operator.backup_shards(path, options);
-                taken.await.map(BackupFile::Shards)
+                let result = operator.backup_shards(path, options);
+                result.await.map(BackupFile::Shards)
             }
             Some(group) => {
                 let client = operator.group(group);
-                let taken = client.backup(path, options).await;
-                taken.map(|backup| BackupFile::Log(group, backup))
+                let result = client.backup(path, options).await;
+                result.map(|backup| BackupFile::Log(group, backup))
             }
             None => {
-                let taken = operator.backup_groups(path, options);
-                taken.await.map(BackupFile::Groups)
+                let result = operator.backup_groups(path, options);
+                result.await.map(BackupFile::Groups)
             }
         }
     }
@@ -111,19 +111,22 @@ pub(super) async fn take_while_the_source_dies(
         cluster.world.crash(machine).await;
         Some(machine)
     };
-    let began = history.now(cluster);
-    let (taken, killed) = join(timeout(LIVENESS, command.run(&operator, report)), kill).await;
+    let started_at = history.now(cluster);
+    let (result, killed) = join(timeout(LIVENESS, command.run(&operator, report)), kill).await;
     let stuck = |_| {
         violation(
             PROPERTY,
             format!("no backup in {LIVENESS:?} without its source"),
         )
     };
-    let file = taken.map_err(stuck)?;
+    let file = result.map_err(stuck)?;
     let file = file.map_err(|error| violation(PROPERTY, explain(&error)))?;
     let machine = killed.ok_or_else(|| violation(PROPERTY, "the backup reports no source"))?;
     cluster.world.start(machine);
     cluster.count_check(PROPERTY, 1);
-    let during = (began, history.now(cluster));
-    Ok(Some(TakenBackup { file, during }))
+    let interval = (started_at, history.now(cluster));
+    Ok(Some(TakenBackup {
+        file,
+        during: interval,
+    }))
 }

@@ -141,9 +141,14 @@ pub(super) async fn backup_restores(
     let (restored, groups) = match &backup.file {
         BackupFile::Log(group, file) => {
             let file = &Backup::verify(file.file()).map_err(|error| failed(&error))?;
-            let restored = cluster.successor(None, |dir, at| {
+            let restored = cluster.successor(None, |dir, addresses| {
                 launcher
-                    .create_cluster(Source::Backup(file), dir, at, RecoveryOptions::default())
+                    .create_cluster(
+                        Source::Backup(file),
+                        dir,
+                        addresses,
+                        RecoveryOptions::default(),
+                    )
                     .map_err(|error| failed(&error))
             })?;
             (restored, vec![(*group, Some(file.manifest().index.0))])
@@ -155,12 +160,12 @@ pub(super) async fn backup_restores(
                 let detail = format!("the backup has groups {:?}", file.groups().keys());
                 return Err(violation("backup_restores", detail));
             }
-            let restored = cluster.successor(cluster.hosted, |dir, at| {
+            let restored = cluster.successor(cluster.hosted, |dir, addresses| {
                 launcher
                     .create_cluster(
                         Source::GroupsBackup(&file),
                         dir,
-                        at,
+                        addresses,
                         RecoveryOptions::default(),
                     )
                     .map_err(|error| failed(&error))
@@ -170,8 +175,8 @@ pub(super) async fn backup_restores(
             (restored, groups.collect())
         }
         BackupFile::Shards(file) => {
-            let empty = cluster.successor(None, |dir, at| {
-                ClusterDir::open_or_create(dir, at).map_err(setup_failed)
+            let empty = cluster.successor(None, |dir, addresses| {
+                ClusterDir::open_or_create(dir, addresses).map_err(setup_failed)
             })?;
             let operator = empty.operator()?;
             let restored = timeout(LIVENESS, operator.restore_shards(file, |_| {})).await;
@@ -191,14 +196,14 @@ pub(super) async fn backup_restores(
     .await
 }
 
-/// Adds the contents of `successor` to the history as reads `during` some time, checks the history
+/// Adds the contents of `successor` to the history as reads during `interval`, checks the history
 /// again, and stops `successor`. For each of its groups, `origins` has the group of the history and
 /// the log index, if any, that replaces the index of the reads.
 pub(super) async fn compare(
     successor: &Cluster,
     history: &History,
     origins: &[(GroupId, Option<u64>)],
-    during: &dyn Fn() -> (Time, Time),
+    interval: &dyn Fn() -> (Time, Time),
     property: &'static str,
 ) -> Result<(), Violation> {
     let rename =
@@ -207,17 +212,17 @@ pub(super) async fn compare(
     for (new_group, &(group, position)) in successor.groups().into_iter().zip(origins) {
         let reads = history.workload(group).closing();
         for read in reads {
-            let is_final = |answer: &_| history.workload(group).is_done(answer);
+            let is_final = |response: &_| history.workload(group).is_done(response);
             let result = clients::read_once(&client.group(new_group), None, &read, &is_final)
                 .await
                 .map_err(rename)?;
-            history.add_read(group, during(), read, at_position(result, position));
+            history.add_read(group, interval(), read, at_position(result, position));
         }
         history.workload(group).judge().map_err(rename)?;
     }
     if successor.launcher.contract() == Contract::ReplicatedLog {
         if successor.has_faults && successor.one_in(3) {
-            super::availability::keeps_new_writes(successor).await?;
+            super::availability::check_new_writes_survive(successor).await?;
         }
         replicas_converge(successor).await.map_err(rename)?;
     }

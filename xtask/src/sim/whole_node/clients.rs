@@ -71,13 +71,13 @@ impl History {
     pub(super) fn add_read(
         &self,
         group: GroupId,
-        during: (Time, Time),
+        interval: (Time, Time),
         read: Bytes,
         result: Bytes,
     ) {
         let mut workload = self.workload(group);
-        workload.ask(AUDITOR, during.0, read);
-        workload.answered(AUDITOR, during.1, &Answer::Done(result));
+        workload.ask(AUDITOR, interval.0, read);
+        workload.answered(AUDITOR, interval.1, &Answer::Done(result));
     }
 
     /// Checks what the clients of all groups have seen.
@@ -121,8 +121,8 @@ pub(super) async fn run(
             group,
             id,
         };
-        let think = duration.as_millis() as u64 * count / operations.max(1);
-        tasks.push(spawn_local(user.run(think, end)));
+        let think_ms = duration.as_millis() as u64 * count / operations.max(1);
+        tasks.push(spawn_local(user.run(think_ms, end)));
     }
     let users = async {
         // A panic of a task has already ended the run.
@@ -143,8 +143,8 @@ struct User {
 }
 
 impl User {
-    /// Sends operations with a mean pause of `think` milliseconds until `end`.
-    async fn run(self, think: u64, end: Duration) {
+    /// Sends operations with a mean pause of `think_ms` milliseconds until `end`.
+    async fn run(self, think_ms: u64, end: Duration) {
         let (cluster, history) = (&self.cluster, &self.history);
         let mut rng = Chance::new(cluster.random(0..=u64::MAX), 0);
         let mut options = SessionOptions::new(Duration::from_millis(200 << rng.below(5)));
@@ -154,10 +154,10 @@ impl User {
         let mut open: Option<Session> = None;
         while cluster.world.elapsed() < end {
             // Sometimes long enough for an idle group to quiesce.
-            let longest = if think > BUSY_THINK && rng.one_in(1, 100) {
+            let longest = if think_ms > BUSY_THINK && rng.one_in(1, 100) {
                 3000
             } else {
-                2 * think
+                2 * think_ms
             };
             sleep(Duration::from_millis(rng.within(0..=longest))).await;
             if rng.one_in(1, 200)
@@ -173,19 +173,20 @@ impl User {
             let body = history
                 .workload(self.group)
                 .next(self.id, history.now(cluster), &mut rng);
-            let began = cluster.world.elapsed();
+            let started_at = cluster.world.elapsed();
             let result = self.call(session, body, &mut rng).await;
-            let took = cluster.world.elapsed() - began;
+            let elapsed = cluster.world.elapsed() - started_at;
             let mut tally = cluster.tally.borrow_mut();
-            let answer = match result {
+            let response = match result {
                 Ok(result) => {
                     tally.operations += 1;
                     Answer::Done(result)
                 }
                 Err(error) => {
-                    cluster
-                        .world
-                        .note(format_args!("client {} after {took:?}: {error}", self.id));
+                    cluster.world.note(format_args!(
+                        "client {} after {elapsed:?}: {error}",
+                        self.id
+                    ));
                     if matches!(error, SessionError::Refused(Refusal::SessionExpired)) {
                         open = None;
                     }
@@ -199,7 +200,7 @@ impl User {
             };
             history
                 .workload(self.group)
-                .answered(self.id, history.now(cluster), &answer);
+                .answered(self.id, history.now(cluster), &response);
         }
     }
 
@@ -231,8 +232,8 @@ impl User {
                 Err(SessionError::Unknown)
             }
             1 => {
-                let within = Duration::from_millis(rng.within(1..=10));
-                timeout(within, call)
+                let time_limit = Duration::from_millis(rng.within(1..=10));
+                timeout(time_limit, call)
                     .await
                     .unwrap_or(Err(SessionError::Unknown))
             }
@@ -261,10 +262,15 @@ pub(super) async fn read_final_state(
         };
         for read in reads {
             for node in &nodes {
-                let began = history.now(cluster);
-                let is_final = |answer: &Answer| history.workload(group).is_done(answer);
+                let started_at = history.now(cluster);
+                let is_final = |response: &Answer| history.workload(group).is_done(response);
                 let result = read_once(&client.group(group), *node, &read, &is_final).await?;
-                history.add_read(group, (began, history.now(cluster)), read.clone(), result);
+                history.add_read(
+                    group,
+                    (started_at, history.now(cluster)),
+                    read.clone(),
+                    result,
+                );
                 cluster.count_check("liveness", 1);
             }
         }
@@ -279,34 +285,34 @@ pub(super) async fn read_once(
     read: &Bytes,
     is_final: &dyn Fn(&Answer) -> bool,
 ) -> Result<Bytes, Violation> {
-    let within = Duration::from_secs(5);
+    let time_limit = Duration::from_secs(5);
     let mut last = "none".to_owned();
     let attempts = async {
         for sequence in (1..).map(Sequence) {
-            let answer = match node {
+            let response = match node {
                 Some(node) => {
                     let call = client.call_at(
                         node,
                         ClientId(AUDITOR.into()),
                         sequence,
                         read.clone(),
-                        within,
+                        time_limit,
                     );
                     call.await.map_err(|error| error.to_string())
                 }
                 None => {
-                    let call = async { client.session(within).await?.call(read.clone()).await };
+                    let call = async { client.session(time_limit).await?.call(read.clone()).await };
                     call.await
                         .map(Answer::Done)
                         .map_err(|error| error.to_string())
                 }
             };
-            if let Ok(answer @ Answer::Done(result)) = &answer
-                && is_final(answer)
+            if let Ok(response @ Answer::Done(result)) = &response
+                && is_final(response)
             {
                 return Some(result.clone());
             }
-            last = format!("{answer:?}");
+            last = format!("{response:?}");
             sleep(RETRY_PAUSE).await;
         }
         None

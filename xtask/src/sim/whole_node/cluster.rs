@@ -92,7 +92,7 @@ impl Cluster {
         settings: &Settings,
         tally: Rc<RefCell<Tally>>,
     ) -> Result<Rc<Self>, Violation> {
-        let (path, addresses) = place(world, 0, nodes);
+        let (path, addresses) = new_location(world, 0, nodes);
         let dir = ClusterDir::open_or_create(&path, &addresses).map_err(setup_failed)?;
         let has_log = launcher.contract() == Contract::ReplicatedLog;
         let cluster = Self {
@@ -205,7 +205,7 @@ impl Cluster {
         self.successors.set(generation);
         // The same size, because the options may name quorum sizes.
         let nodes = self.initial_members.len() as u16;
-        let (path, addresses) = place(&self.world, generation, nodes);
+        let (path, addresses) = new_location(&self.world, generation, nodes);
         let (launcher, tally) = (Rc::clone(&self.launcher), Rc::clone(&self.tally));
         let dir = create(&path, &addresses)?;
         let cluster = Self {
@@ -355,7 +355,7 @@ fn machine(generation: u16, node: NodeId) -> NodeId {
 }
 
 /// The directory and the addresses of a new cluster.
-fn place(world: &World, generation: u16, nodes: u16) -> (Box<Path>, Vec<SocketAddr>) {
+fn new_location(world: &World, generation: u16, nodes: u16) -> (Box<Path>, Vec<SocketAddr>) {
     let address = |node| world.address(machine(generation, NodeId(node)));
     let path = world.root().join(format!("cluster-{generation}"));
     (path.into(), (1..=nodes).map(address).collect())

@@ -45,14 +45,14 @@ impl Cluster {
     }
 
     fn write_edited(&self, node: NodeId, edit: Edit<'_>, lines: &str) {
-        let (config, own) = (self.config(node), format!("node-{node}"));
+        let (config, file_stem) = (self.config(node), format!("node-{node}"));
         let joins = match config.joins {
             Joins::Founds => "\"founds\"".to_owned(),
             Joins::Again(index) => format!("{{ again = {index} }}"),
             _ => "\"new\"".to_owned(),
         };
         let leaders = Vec::from_iter(edit.preferred_leader.map(|leader| leader.0));
-        let identity = edit.identity.unwrap_or(&own);
+        let identity = edit.identity.unwrap_or(&file_stem);
         let mut text = format!(
             "{lines}algorithm = \"{}\"\ngroups = {}\nnode = {node}\nlisten = \"{}\"\n\
              data = \"data-{node}\"\njoins = {joins}\npreferred_leaders = {leaders:?}\n\

@@ -136,12 +136,12 @@ async fn expect_stop(
 
 /// Whether `old` is an intact copy of the same disk that lacks a start or a record.
 fn is_older(old: &Inspection, current: &Inspection) -> bool {
-    let lasts = |log: &Inspection| -> BTreeMap<GroupId, Lsn> {
+    let last_lsns = |log: &Inspection| -> BTreeMap<GroupId, Lsn> {
         let ranges = log.segments.iter().flat_map(|segment| &segment.records);
         ranges.map(|(group, range)| (*group, range.last)).collect()
     };
-    let newest = lasts(current);
-    let lacks_record = lasts(old)
+    let newest = last_lsns(current);
+    let lacks_record = last_lsns(old)
         .iter()
         .any(|(group, last)| newest.get(group) > Some(last));
     old.disk == current.disk && old.problem.is_none() && (old.boot < current.boot || lacks_record)

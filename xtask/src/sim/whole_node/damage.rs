@@ -43,11 +43,14 @@ pub(super) fn inflict(cluster: &Cluster, data: &Path) -> io::Result<()> {
     let mut bytes = fs::read(file)?;
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     let offset = cluster.random(0..=used as u64) as usize;
-    let has_frames = is_segment(file) || file.extension().is_some_and(|it| it == "snapshot");
-    let note = |what| {
+    let has_frames = is_segment(file)
+        || file
+            .extension()
+            .is_some_and(|extension| extension == "snapshot");
+    let note = |description| {
         cluster
             .world
-            .note(format_args!("{} is {what}", file.display()))
+            .note(format_args!("{} is {description}", file.display()))
     };
     match cluster.random(0..=4) {
         0 if has_frames => {

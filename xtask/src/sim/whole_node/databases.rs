@@ -41,7 +41,7 @@ impl Resource for Connection {
     fn woken_by(&mut self, _: Waker) {}
 
     fn tell(&mut self, event: Event) {
-        let (mut database, kept) = (lock(&self.database), Kept::Resource);
+        let (mut database, prepared_storage) = (lock(&self.database), Kept::Resource);
         self.requests.push(match event {
             Event::Prepare { transaction, work } if work == INVALID => {
                 let vote = Vote::No { reason: work };
@@ -56,11 +56,17 @@ impl Resource for Connection {
                 if let Some(work) = database.prepared.remove(&transaction) {
                     *database.committed.entry(work).or_default() += 1;
                 }
-                Request::Done { transaction, kept }
+                Request::Done {
+                    transaction,
+                    kept: prepared_storage,
+                }
             }
             Event::Abort { transaction } => {
                 database.prepared.remove(&transaction);
-                Request::Done { transaction, kept }
+                Request::Done {
+                    transaction,
+                    kept: prepared_storage,
+                }
             }
             _ => return,
         });
@@ -79,7 +85,7 @@ impl Resource for Connection {
 struct Attempt {
     participants: Vec<NodeId>,
     /// `None` if it is unknown.
-    told: Option<Outcome>,
+    reported: Option<Outcome>,
 }
 
 /// The databases of a cluster, and the transactions that were sent to them.
@@ -90,8 +96,8 @@ pub(super) struct Databases {
     attempts: RefCell<Vec<Attempt>>,
 }
 
-fn work(place: usize) -> Bytes {
-    place.to_string().into()
+fn work(attempt_index: usize) -> Bytes {
+    attempt_index.to_string().into()
 }
 
 impl Databases {
@@ -137,17 +143,20 @@ async fn transact(
     let (mut participants, attempts) = (cluster.members(), &cluster.databases.attempts);
     let first = cluster.pick(&participants);
     participants.retain(|node| *node == first || !cluster.one_in(3));
-    let place = attempts.borrow().len();
+    let attempt_index = attempts.borrow().len();
     let work_of = |node: &NodeId| match cluster.one_in(30) {
         true => (*node, INVALID.into()),
-        false => (*node, work(place)),
+        false => (*node, work(attempt_index)),
     };
     let parts: Vec<_> = participants.iter().map(work_of).collect();
-    let told = None;
-    attempts.borrow_mut().push(Attempt { participants, told });
+    let reported = None;
+    attempts.borrow_mut().push(Attempt {
+        participants,
+        reported,
+    });
 
     let transactions = client.transactions(*coordinator).with_timeout(TIMEOUT);
-    let (transaction, told) = match transactions.commit(parts).await {
+    let (transaction, reported) = match transactions.commit(parts).await {
         Ok(transaction) => (Some(transaction), Outcome::Commit),
         Err(TransactionError::Aborted { transaction, .. }) => (Some(transaction), Outcome::Abort),
         Err(error) if error.is_unknown() => {
@@ -161,16 +170,17 @@ async fn transact(
             (None, Outcome::Abort)
         }
     };
-    attempts.borrow_mut()[place].told = Some(told);
+    attempts.borrow_mut()[attempt_index].reported = Some(reported);
     let Some(transaction) = transaction else {
         return Ok(());
     };
     cluster.tally.borrow_mut().operations += 1;
     if cluster.one_in(4)
-        && let Ok(Some(later)) = transactions.outcome(transaction).await
-        && later != told
+        && let Ok(Some(queried)) = transactions.outcome(transaction).await
+        && queried != reported
     {
-        let detail = format!("{transaction} ended with {told:?}, but an inquiry yields {later:?}");
+        let detail =
+            format!("{transaction} ended with {reported:?}, but an inquiry yields {queried:?}");
         return Err(violation("told_is_done", detail));
     }
     Ok(())
@@ -187,14 +197,21 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
         sleep(POLL_INTERVAL).await;
     }
     cluster.count_check("liveness", 1);
-    for (place, Attempt { participants, told }) in databases.attempts.borrow().iter().enumerate() {
+    for (
+        attempt_index,
+        Attempt {
+            participants,
+            reported: told,
+        },
+    ) in databases.attempts.borrow().iter().enumerate()
+    {
         let commits_at = |node: &NodeId| {
             let database = databases.server(*node);
-            lock(&database).committed.get(&work(place)).copied()
+            lock(&database).committed.get(&work(attempt_index)).copied()
         };
         let commits: Vec<_> = participants.iter().map(commits_at).collect();
-        let is_committed = |told| told == Outcome::Commit;
-        for (property, holds) in [
+        let is_committed = |reported| reported == Outcome::Commit;
+        for (property, is_satisfied) in [
             (
                 "exactly_once",
                 commits.iter().all(|count| *count <= Some(1)),
@@ -205,12 +222,12 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
             ),
             (
                 "told_is_done",
-                told.is_none_or(|told| is_committed(told) == commits[0].is_some()),
+                told.is_none_or(|reported| is_committed(reported) == commits[0].is_some()),
             ),
         ] {
-            if !holds {
+            if !is_satisfied {
                 let detail = format!(
-                    "work {place} was reported as {told:?}, and committed {commits:?} times at {participants:?}"
+                    "work {attempt_index} was reported as {told:?}, and committed {commits:?} times at {participants:?}"
                 );
                 return Err(violation(property, detail));
             }

@@ -38,7 +38,7 @@ fn value(key: u64, salt: u8, bytes: usize) -> Vec<u8> {
 
 /// `is_written` tells whether a write of the key was acknowledged before this read began.
 fn check(cluster: &Cluster, key: u64, is_written: bool, result: Bytes) -> Result<(), Violation> {
-    let flaw = match kv::Outcome::decode(result) {
+    let defect = match kv::Outcome::decode(result) {
         Ok(kv::Outcome::Value { value: read, .. }) => match read.first() {
             None if !is_written => return Ok(()),
             None => "is missing",
@@ -50,7 +50,7 @@ fn check(cluster: &Cluster, key: u64, is_written: bool, result: Bytes) -> Result
         },
         _ => "is not a value",
     };
-    Err(violation(PROPERTY, format!("`{}` {flaw}", name(key))))
+    Err(violation(PROPERTY, format!("`{}` {defect}", name(key))))
 }
 
 /// Reads one of the keys that were written. Comparing the replicas covers the other copies.

@@ -17,7 +17,7 @@ use std::{fs, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// Within this time, peers give up the connection to a crashed node and dial it again.
-const REDIALED_WITHIN: Duration = Duration::from_secs(10);
+const REDIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than any election timeout that a seed draws.
 const ELECTION: Duration = Duration::from_secs(1);
 
@@ -36,7 +36,7 @@ pub(super) async fn of_only_initial_member(
         cluster.bad_disk.set(Some(node));
         cluster.blank_disk.set(Some(node));
         world.start(machine);
-        sleep(REDIALED_WITHIN).await;
+        sleep(REDIAL_TIMEOUT).await;
         serves_nothing(cluster, node, "bootstraps_once").await?;
         operator.wipe(node).await?;
         cluster.bad_disk.set(None);

@@ -167,7 +167,7 @@ pub(super) fn run(
         all.filter(|_| rng.one_in(share, 4)).collect()
     });
     let is_outside = !faults.iter().all(|kind| launcher.tolerates(*kind));
-    let drawn = format!("{} faults {faults:?}", launcher.describe());
+    let configuration = format!("{} faults {faults:?}", launcher.describe());
     let tally = Rc::<RefCell<Tally>>::default();
     let scenario = {
         let (settings, tally) = (settings.clone(), Rc::clone(&tally));
@@ -198,7 +198,7 @@ pub(super) fn run(
     let outcome = sim::Outcome {
         seed,
         nodes: nodes.into(),
-        drawn,
+        drawn: configuration,
         events: run.events,
         trace_hash: run.digest,
         operations: tally.operations,

@@ -13,7 +13,7 @@ impl Scraper {
     pub(super) fn scrape(&mut self, cluster: &Cluster, node: NodeId, page: &str) {
         match self.check(page) {
             Ok(()) => cluster.count_check("valid_metrics", 1),
-            Err(flaw) => cluster.report("valid_metrics", format!("node {node}: {flaw}")),
+            Err(defect) => cluster.report("valid_metrics", format!("node {node}: {defect}")),
         }
     }
 

@@ -161,11 +161,11 @@ impl<'a> Operator<'a> {
         let deadline = cluster.faults_end.get().max(world.elapsed()) + LIVENESS;
         loop {
             let is_interrupted = world.elapsed() < cluster.faults_end.get() && cluster.one_in(4);
-            let within = match is_interrupted {
+            let time_limit = match is_interrupted {
                 true => Duration::from_millis(cluster.random(1..=100)),
                 false => deadline.saturating_sub(world.elapsed()),
             };
-            let error = match timeout(within, command(cluster.operator()?)).await {
+            let error = match timeout(time_limit, command(cluster.operator()?)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(_) => "interrupted".to_owned(),
@@ -479,11 +479,14 @@ impl<'a> Operator<'a> {
             return Ok(());
         }
         let command = BackupCommand::draw(cluster, cluster.pick(&[0, 1]));
-        let began = self.history.now(cluster);
+        let started_at = self.history.now(cluster);
         let command = async |client| command.run(&client, |_| {}).await;
         let file = self.persist("backup", command).await?;
-        let during = (began, self.history.now(cluster));
-        self.backup = Some(TakenBackup { file, during });
+        let interval = (started_at, self.history.now(cluster));
+        self.backup = Some(TakenBackup {
+            file,
+            during: interval,
+        });
         cluster.count_procedure("backup");
         Ok(())
     }

@@ -40,7 +40,7 @@ pub(super) async fn run(
     faults: &[FaultKind],
 ) -> Result<Option<TakenBackup>, Violation> {
     let world = &cluster.world;
-    let (injected, caused): (Vec<_>, Vec<_>) =
+    let (injected, operator_faults): (Vec<_>, Vec<_>) =
         faults.iter().partition(|kind| World::FAULTS.contains(kind));
     let has_databases = cluster.launcher.application() == Application::Database;
     let is_log = cluster.launcher.contract() == Contract::ReplicatedLog;
@@ -61,7 +61,7 @@ pub(super) async fn run(
         };
         let operate = async {
             await_bootstrap(cluster).await?;
-            operator.run(&caused, &injected).await
+            operator.run(&operator_faults, &injected).await
         };
         let ((), backup) = try_join(load, operate).await?;
         world.heal();

@@ -67,7 +67,7 @@ pub(crate) trait Launcher {
         &self,
         source: Source<'_>,
         dir: &Path,
-        at: &[SocketAddr],
+        addresses: &[SocketAddr],
         options: RecoveryOptions<'_>,
     ) -> NewCluster;
     fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError>;
@@ -303,8 +303,8 @@ impl<A: Runnable> Program<A> {
         }
         let (sender, mut signals) = mpsc::unbounded_channel();
         cluster.signals.borrow_mut().insert(id, sender);
-        let leads = Rc::new(Cell::new(None));
-        let reported = Rc::clone(&leads);
+        let leader_epoch = Rc::new(Cell::new(None));
+        let reported = Rc::clone(&leader_epoch);
         process.report_leadership(move || reported.get());
         let (mut polls, mut scraper) = (interval(POLL_INTERVAL), Scraper::default());
         loop {
@@ -320,7 +320,7 @@ impl<A: Runnable> Program<A> {
             let status = replicas[0].node().status();
             mistakes::check_blank_disk_is_ignored(cluster, id, &status);
             let epoch = status.log.map_or(Epoch::ZERO, |log| log.epoch);
-            leads.set((status.leader == Some(id)).then_some(epoch));
+            leader_epoch.set((status.leader == Some(id)).then_some(epoch));
             let (host, first) = (host.as_ref(), replicas[0].node());
             let readiness = host.map_or_else(|| first.readiness(), Host::readiness);
             let applied = first.counts().applied;
@@ -408,12 +408,13 @@ impl<A: Runnable> Launcher for Program<A> {
     fn tolerates(&self, kind: FaultKind) -> bool {
         // On a whole node the kinds that the protocol simulator lacks stall or disconnect a node.
         // So do a slow disk and a wrong clock, which invalidates the certificates.
-        let outside = A::outside(&self.options);
+        let unmodelled_faults = A::outside(&self.options);
         let stalls = matches!(
             kind,
             FaultKind::Slow | FaultKind::Slowdisk | FaultKind::Skew | FaultKind::Enospc
         );
-        outside.is_empty() || !(outside.contains(&kind) || stalls || !sim::KINDS.contains(&kind))
+        unmodelled_faults.is_empty()
+            || !(unmodelled_faults.contains(&kind) || stalls || !sim::KINDS.contains(&kind))
     }
 
     fn options(&self, cluster: &Cluster) -> Box<dyn Any> {
@@ -459,10 +460,10 @@ impl<A: Runnable> Launcher for Program<A> {
         &self,
         source: Source<'_>,
         dir: &Path,
-        at: &[SocketAddr],
+        addresses: &[SocketAddr],
         options: RecoveryOptions<'_>,
     ) -> NewCluster {
-        recovery::create_cluster::<A>(source, dir, at, options)
+        recovery::create_cluster::<A>(source, dir, addresses, options)
     }
 
     fn read_survivor(&self, data: &Path) -> Result<Survivor, RecoveryError> {

@@ -41,7 +41,7 @@ pub(super) async fn cluster_recovers(
     if !(is_log || cluster.launcher.name() == Paxos::NAME) || !cluster.one_in(2) {
         return Ok(());
     }
-    let (began, mut survivors) = (history.now(cluster), cluster.members());
+    let (started_at, mut survivors) = (history.now(cluster), cluster.members());
     let first = cluster.random(1..=survivors.len() as u64);
     survivors.rotate_left(first as usize);
     if is_log && cluster.may_lose_one() && !cluster.one_in(3) {
@@ -56,19 +56,21 @@ pub(super) async fn cluster_recovers(
     }
     cluster.stop().await;
     cluster.world.heal();
-    let recovered = cluster.successor(cluster.hosted, |dir, at| {
-        recover(cluster, &survivors, dir, at).map_err(|error| violation(PROPERTY, explain(&error)))
+    let recovered = cluster.successor(cluster.hosted, |dir, addresses| {
+        recover(cluster, &survivors, dir, addresses)
+            .map_err(|error| violation(PROPERTY, explain(&error)))
     })?;
     if let Some(state) = cluster.replicas.stopped(cluster, LATE_GROUP, survivors[0]) {
         let get = kv::encode(&kv::Operation::Get {
             key: LATE_KEY.into(),
         });
-        let held = version(state.read(state.applied(), &get))?;
-        let found =
+        let expected_version = version(state.read(state.applied(), &get))?;
+        let recovered_version =
             version(clients::read_once(&recovered.client()?, None, &get, &|_| true).await?)?;
-        if found < held {
-            let detail =
-                format!("the survivor's state has {held:?}, and the new cluster {found:?}");
+        if recovered_version < expected_version {
+            let detail = format!(
+                "the survivor's state has {expected_version:?}, and the new cluster {recovered_version:?}"
+            );
             return Err(violation(PROPERTY, detail));
         }
         cluster.count_procedure("recover with a state");
@@ -78,8 +80,8 @@ pub(super) async fn cluster_recovers(
         .into_iter()
         .map(|group| (group, None))
         .collect();
-    let during = || (began, history.now(cluster));
-    checks::compare(&recovered, history, &groups, &during, PROPERTY).await
+    let interval = || (started_at, history.now(cluster));
+    checks::compare(&recovered, history, &groups, &interval, PROPERTY).await
 }
 
 /// Lets `node` apply writes that its stalled log does not get, and then kills it.
@@ -109,7 +111,7 @@ fn recover(
     cluster: &Cluster,
     nodes: &[NodeId],
     dir: &Path,
-    at: &[SocketAddr],
+    addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let launcher = &cluster.launcher;
     let dirs: Vec<_> = nodes.iter().map(|node| cluster.dir.data(*node)).collect();
@@ -130,18 +132,18 @@ fn recover(
                 RegisterSurvivors::read::<Paxos>(&dirs[..count], &paxos::Options::default())?;
             if read.is_quorum() {
                 cluster.count_procedure("recover registers");
-                return launcher.create_cluster(Source::Registers(&read), dir, at, options);
+                return launcher.create_cluster(Source::Registers(&read), dir, addresses, options);
             }
         }
         Err(RecoveryError::NoQuorum)
     } else if cluster.hosted.is_some() {
         let hosts: Result<Vec<_>, _> = dirs.iter().map(|data| launcher.read_host(data)).collect();
-        launcher.create_cluster(Source::Hosts(&hosts?), dir, at, options)
+        launcher.create_cluster(Source::Hosts(&hosts?), dir, addresses, options)
     } else {
         let read: Result<Vec<_>, _> = dirs
             .iter()
             .map(|data| launcher.read_survivor(data))
             .collect();
-        launcher.create_cluster(Source::Survivors(&read?), dir, at, options)
+        launcher.create_cluster(Source::Survivors(&read?), dir, addresses, options)
     }
 }

@@ -89,8 +89,12 @@ impl StateMachine for Store {
             TICK => Bytes::new(),
             _ => state.data.apply(index, command),
         };
-        let this = (consensus_core::digest(&command), result.clone(), node);
-        let first = history.entries.entry(index).or_insert(this.clone()).clone();
+        let entry = (consensus_core::digest(&command), result.clone(), node);
+        let first = history
+            .entries
+            .entry(index)
+            .or_insert(entry.clone())
+            .clone();
         history.comparisons += 1;
         let last = std::mem::replace(&mut state.applied, index);
         if self
@@ -103,7 +107,7 @@ impl StateMachine for Store {
         } else if index <= last {
             let detail = format!("node {node} applies {index} after {last}");
             history.report("equal_replicas", detail);
-        } else if (this.0, this.1) != (first.0, first.1) {
+        } else if (entry.0, entry.1) != (first.0, first.1) {
             let first = first.2;
             let detail = format!("nodes {first} and {node} differ in command or result at {index}");
             history.report("equal_replicas", detail);
@@ -334,9 +338,9 @@ impl Replicas {
     ) -> Result<(), Violation> {
         let (history, stores) = (self.history(group), self.stores.borrow());
         let history = lock(&history);
-        if let Some(found) = &history.violation {
-            let detail = format!("group {group}: {}", found.detail);
-            return Err(violation(found.property, detail));
+        if let Some(first_violation) = &history.violation {
+            let detail = format!("group {group}: {}", first_violation.detail);
+            return Err(violation(first_violation.property, detail));
         }
         let data = |node: &NodeId| {
             let store = stores.get(&(group, *node))?;

@@ -42,7 +42,7 @@ const SITUATIONS: &[(&str, Scope)] = &[
     ("backup_restores", Replicated),
     ("room_for_compaction", Replicated),
     ("starts_on_a_full_disk", Replicated),
-    (DEEP, Logs),
+    (DEEP_HISTORY, Logs),
     ("unready_while_behind", Logs),
     ("unready_with_hung_disk", Logs),
     ("add", Logs),
@@ -68,7 +68,7 @@ const SITUATIONS: &[(&str, Scope)] = &[
     ("shards read without each node", Shards),
 ];
 
-const DEEP: &str = "1000 operations and 5 membership procedures";
+const DEEP_HISTORY: &str = "1000 operations and 5 membership procedures";
 pub(super) const DEEP_OPERATIONS: u64 = 1000;
 pub(super) const DEEP_PROCEDURES: u64 = 5;
 
@@ -81,7 +81,7 @@ impl Tally {
     /// Whether this run has reached each situation that its kind of cluster can reach.
     pub(super) fn situations(&self) -> BTreeMap<&'static str, bool> {
         let is_reached = |name| match name {
-            DEEP => {
+            DEEP_HISTORY => {
                 self.operations >= DEEP_OPERATIONS
                     && self.membership_procedures() >= DEEP_PROCEDURES
             }

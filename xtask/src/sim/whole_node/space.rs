@@ -19,7 +19,7 @@ use net_quic::{ClusterDir, SessionPool, node::ReplicaSettings, simulation::Node}
 use std::{cell::Cell, error::Error, ops::Range, rc::Rc, time::Duration};
 use tokio::time::sleep;
 
-const KEEPS_ROOM: &str = "room_for_compaction";
+const ROOM_FOR_COMPACTION: &str = "room_for_compaction";
 const RESTARTS: &str = "starts_on_a_full_disk";
 
 /// Large enough that the state exceeds 1 MiB, from where snapshots become rarer.
@@ -130,7 +130,7 @@ pub(super) async fn small_volumes_suffice(
     if cluster.has_logs() && cluster.one_in(2) {
         if small.write(keys..keys_max).await.is_ok() {
             return Err(violation(
-                KEEPS_ROOM,
+                ROOM_FOR_COMPACTION,
                 "a state as large as the volume was accepted",
             ));
         }
@@ -142,7 +142,7 @@ pub(super) async fn small_volumes_suffice(
     }
     small.resize(4 * CAPACITY);
     small.write(0..WRITERS).await?;
-    cluster.count_check(KEEPS_ROOM, 1);
+    cluster.count_check(ROOM_FOR_COMPACTION, 1);
     for node in &small.nodes {
         // The first start adapts the segments to the new capacity.
         small.restart(node, None).await?;
@@ -208,7 +208,7 @@ impl<'a> SmallCluster<'a> {
             {
                 if world.elapsed() >= deadline {
                     let detail = format!("node {} has kept only {free} bytes free", node.id);
-                    return Err(violation(KEEPS_ROOM, detail));
+                    return Err(violation(ROOM_FOR_COMPACTION, detail));
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -253,7 +253,7 @@ impl<'a> SmallCluster<'a> {
                 let detail =
                     format!("key {number} cannot be written, with {free:?} bytes free: {error}");
                 world.note(&detail);
-                return Err(violation(KEEPS_ROOM, detail));
+                return Err(violation(ROOM_FOR_COMPACTION, detail));
             }
             sleep(POLL_INTERVAL).await;
         }

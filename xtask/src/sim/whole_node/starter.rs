@@ -19,7 +19,7 @@ use std::{any::Any, ops::Deref};
 use threephase::ThreePhase;
 use twophase::TwoPhase;
 
-type Starting<'a, T> = LocalBoxFuture<'a, Result<T, StartError>>;
+type StartFuture<'a, T> = LocalBoxFuture<'a, Result<T, StartError>>;
 
 /// What the nodes of a cluster run on top of their protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,11 +75,11 @@ impl<A: Runnable> Replica<A> for consensus_node::node::Replicas<A> {
 
 pub(super) type AnyReplica<A> = Box<dyn Replica<A>>;
 type StartHosted<A> =
-    for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> Starting<'a, AnyReplica<A>>;
+    for<'a> fn(&'a Cluster, &'a Host, ReplicaSettings<A>) -> StartFuture<'a, AnyReplica<A>>;
 
 /// The functions that start a replica, on its own or on a host.
 pub(super) struct Starter<A: Runnable> {
-    pub(super) single: fn(&Cluster, Settings<A>) -> Starting<'_, AnyReplica<A>>,
+    pub(super) single: fn(&Cluster, Settings<A>) -> StartFuture<'_, AnyReplica<A>>,
     pub(super) hosted: StartHosted<A>,
 }
 
@@ -198,9 +198,9 @@ pub(super) fn draw<A: Runnable>(rng: &mut Chance) -> (Application, Starter<A>) {
         (Database, &Starter::<TwoPhase>::with_database()),
         (Database, &Starter::<ThreePhase>::with_database()),
     ];
-    let suits =
+    let downcast =
         |(application, starter): (_, &dyn Any)| Some((application, *starter.downcast_ref()?));
-    let mut choices: Vec<_> = starters.into_iter().filter_map(suits).collect();
+    let mut choices: Vec<_> = starters.into_iter().filter_map(downcast).collect();
     choices.push((BuiltInService, Starter::with_service()));
     rng.pick(&choices).expect("there is a choice")
 }

@@ -38,8 +38,8 @@ pub(super) fn observe(
         true => cluster.report(property, format!("node {node} is ready, but {detail}")),
         false => cluster.count_check(property, 1),
     };
-    if let Some((behind, needed)) = expected.behind.get()
-        && behind == node
+    if let Some((lagging_node, needed)) = expected.behind.get()
+        && lagging_node == node
         && applied < needed
     {
         check(
@@ -107,18 +107,18 @@ pub(super) async fn impair_a_follower(cluster: &Cluster) -> Result<(), Violation
 
 /// Writes to a key that no workload uses. Returns false if the leader's limits reject that.
 async fn write(cluster: &Cluster) -> Result<bool, Violation> {
-    let within = Duration::from_secs(2);
+    let time_limit = Duration::from_secs(2);
     let pool = cluster
         .client()?
         .group(cluster.groups()[0])
-        .session_pool(within);
+        .session_pool(time_limit);
     let writes = async {
         for value in 0..20 {
             pool.call(kv::put(b"readiness", &[value; 100])).await.ok()?;
         }
         Some(())
     };
-    let is_written = matches!(timeout(within, writes).await, Ok(Some(())));
+    let is_written = matches!(timeout(time_limit, writes).await, Ok(Some(())));
     // The replicas report their applied indexes meanwhile.
     sleep(2 * super::POLL_INTERVAL).await;
     Ok(is_written)

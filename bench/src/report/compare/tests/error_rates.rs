@@ -23,7 +23,7 @@ const QUIET: Noise = Noise {
     run: 0.015,
     disturbed: 0.0,
 };
-const USUAL: Noise = Noise {
+const TYPICAL_NOISE: Noise = Noise {
     report: 0.01,
     round: 0.02,
     run: 0.05,
@@ -89,9 +89,9 @@ fn failures(noise: Noise, rounds: u32, slowed: usize) -> usize {
 fn at_most_five_percent_of_comparisons_without_a_change_fail() {
     let cases = [
         (QUIET, 5),
-        (USUAL, 1),
-        (USUAL, 5),
-        (USUAL, 10),
+        (TYPICAL_NOISE, 1),
+        (TYPICAL_NOISE, 5),
+        (TYPICAL_NOISE, 10),
         (BUSY, 5),
         (BUSY, 10),
     ];
@@ -101,8 +101,12 @@ fn at_most_five_percent_of_comparisons_without_a_change_fail() {
 
 #[test]
 fn steady_loss_of_ten_percent_is_found() {
-    let cases = [(QUIET, 5, 1), (USUAL, 10, 5), (USUAL, 25, 1)];
+    let cases = [
+        (QUIET, 5, 1),
+        (TYPICAL_NOISE, 10, 5),
+        (TYPICAL_NOISE, 25, 1),
+    ];
     let failed = cases.map(|(noise, rounds, slowed)| failures(noise, rounds, slowed));
     assert!(failed.iter().all(|failed| *failed >= 180), "{failed:?}");
-    assert!(failures(USUAL, 5, 5) >= 140);
+    assert!(failures(TYPICAL_NOISE, 5, 5) >= 140);
 }

@@ -27,8 +27,8 @@ async fn remove(operator: &Client, node: NodeId) {
             match operator.remove(node, TIMEOUT).await {
                 Err(ManageError::Unknown) => may_be_done = true,
                 Err(ManageError::Impossible) if may_be_done => return,
-                Err(why) if why.is_transient() => tokio::time::sleep(PAUSE).await,
-                Err(why) => panic!("node {node} is not removed: {why}"),
+                Err(error) if error.is_transient() => tokio::time::sleep(PAUSE).await,
+                Err(error) => panic!("node {node} is not removed: {error}"),
                 Ok(_) => return,
             }
         }
@@ -120,7 +120,8 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     }
     until("one of them leads", || group.leader().is_some()).await;
 
-    // A second time, with the nodes informed while they run, and clients knowing only one of them.
+    // Move the nodes again. This time they get the new addresses while running, and clients know
+    // only one address.
     for id in 4..=6 {
         group.stop(id).await;
     }
@@ -133,8 +134,8 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     }
     until("one of them leads", || group.leader().is_some()).await;
     let identity = group.directory.authority().issue(Role::Client).unwrap();
-    let one = [(NodeId(4), moved[&NodeId(4)])].into();
-    let client = Client::connect(one, &identity, Limits::default(), None).unwrap();
+    let only_node_4 = [(NodeId(4), moved[&NodeId(4)])].into();
+    let client = Client::connect(only_node_4, &identity, Limits::default(), None).unwrap();
     drop(client.session(TIMEOUT).await.unwrap());
 }
 

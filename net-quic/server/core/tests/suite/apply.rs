@@ -49,7 +49,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
     let mut node = start(false).await;
     let mut session = cluster.client().unwrap().session(TIMEOUT).await.unwrap();
     assert_eq!(session.call("5").await.unwrap(), "5");
-    let asked = tokio::spawn(async move { session.call("0").await });
+    let call = tokio::spawn(async move { session.call("0").await });
     let mut index = None;
     for attempt in 1..=2 {
         let error = tokio::time::timeout(TIMEOUT, node.wait())
@@ -77,7 +77,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
     let mut session = cluster.client().unwrap().session(TIMEOUT).await.unwrap();
     assert_eq!(session.call("7").await.unwrap(), "12");
     node.shutdown().await.unwrap();
-    asked.abort();
+    call.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

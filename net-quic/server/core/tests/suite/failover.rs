@@ -4,7 +4,7 @@
 
 use crate::support::{
     TIMEOUT,
-    group::{Group, leads},
+    group::{Group, is_leader},
     until, until_free,
 };
 use bytes::Bytes;
@@ -39,10 +39,10 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         .unwrap();
     let mut put = async || {
         let (key, value) = (Bytes::from("key"), Bytes::from("value"));
-        let called = session.call(kv::encode(&Operation::Put { key, value }));
-        called.await.unwrap();
+        let result = session.call(kv::encode(&Operation::Put { key, value }));
+        result.await.unwrap();
     };
-    let mut least = Duration::MAX;
+    let mut fastest = Duration::MAX;
     for _ in 0..10 {
         put().await;
         let leader = group.leader().unwrap();
@@ -51,7 +51,10 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         link.command("loss clients 100%").unwrap();
         let elected = async {
             let others = || group.nodes.iter().filter(|(id, _)| **id != leader.0);
-            until("another leads", || others().any(|(_, node)| leads(node))).await;
+            until("another leads", || {
+                others().any(|(_, node)| is_leader(node))
+            })
+            .await;
             killed.elapsed()
         };
         let served = async {
@@ -63,14 +66,17 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
             "{}: elected after {elected:?}, served after {served:?}",
             A::NAME
         );
-        least = least.min(served.saturating_sub(elected));
-        if least < Duration::from_millis(250) {
+        fastest = fastest.min(served.saturating_sub(elected));
+        if fastest < Duration::from_millis(250) {
             return;
         }
         link.command("clear").unwrap();
-        until("the old leader follows", || !leads(&group.nodes[&leader.0])).await;
+        until("the old leader follows", || {
+            !is_leader(&group.nodes[&leader.0])
+        })
+        .await;
     }
-    panic!("{least:?} longer");
+    panic!("{fastest:?} longer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +97,7 @@ async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
     for calls in [true, false] {
         let all_rest = || group.nodes.values().all(RunningNode::is_resting);
         until("the group rests", all_rest).await;
-        let follower = group.nodes.values().find(|node| !leads(node)).unwrap();
+        let follower = group.nodes.values().find(|node| !is_leader(node)).unwrap();
         let sent = || follower.counts().messages_sent;
         let (node, before) = (follower.id(), sent());
         if calls {
@@ -102,7 +108,7 @@ async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
         } else {
             group.clients.inspect(node, TIMEOUT).await.unwrap();
         }
-        // Without a client it would stay quiescent for a minute.
+        // Without a client, the follower would stay quiescent for a minute.
         until("it asks its leader", || sent() > before).await;
     }
 }

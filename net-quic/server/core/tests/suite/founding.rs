@@ -36,10 +36,10 @@ impl Formatted {
     async fn start<A: Runnable>(
         &self,
         id: u16,
-        founders: &[u16],
+        initial_members: &[u16],
     ) -> Result<RunningNode<A>, StartError> {
-        let place = |id: &u16| (NodeId(*id), self.directory.address(NodeId(*id)));
-        let members = founders.iter().map(place).collect();
+        let peer_entry = |id: &u16| (NodeId(*id), self.directory.address(NodeId(*id)));
+        let members = initial_members.iter().map(peer_entry).collect();
         until_free(self.directory.address(NodeId(id))).await;
         let identity = self
             .directory
@@ -62,11 +62,11 @@ impl Formatted {
         })
         .await;
         let has_met_all = |id: &u16| {
-            let founding =
+            let bootstrap_record =
                 Founding::read(&RealFileSystem, &self.directory.data(NodeId(*id))).unwrap();
-            let met = founding.unwrap().disks;
+            let known_disks = bootstrap_record.unwrap().disks;
             ids.iter()
-                .all(|other| other == id || met.contains_key(&NodeId(*other)))
+                .all(|other| other == id || known_disks.contains_key(&NodeId(*other)))
         };
         until("followers have met too", || ids.iter().all(has_met_all)).await;
         for node in nodes {
@@ -81,8 +81,8 @@ impl Formatted {
 async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_name() {
     let group = Formatted::new();
     group.run(&[1, 2, 3]).await;
-    for founders in [&[1][..], &[1, 2]] {
-        let error = group.start::<Raft>(1, founders).await.unwrap_err();
+    for initial_members in [&[1][..], &[1, 2]] {
+        let error = group.start::<Raft>(1, initial_members).await.unwrap_err();
         assert!(matches!(error, StartError::OtherFounders { .. }), "{error}");
         assert!(
             error.to_string().contains("founded by nodes 1, 2, 3"),
@@ -99,8 +99,8 @@ async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_n
 #[tokio::test]
 async fn the_initial_members_of_a_node_that_has_written_nothing_may_be_changed() {
     let group = Formatted::new();
-    let alone = group.start::<Raft>(1, &[1, 2]).await.unwrap();
-    alone.shutdown().await.unwrap();
+    let lone_node = group.start::<Raft>(1, &[1, 2]).await.unwrap();
+    lone_node.shutdown().await.unwrap();
     group.run(&[1, 2, 3]).await;
 }
 
@@ -116,11 +116,11 @@ async fn is_rejected(two: RunningNode<Raft>, three: RunningNode<Raft>) {
 }
 
 #[tokio::test]
-async fn a_blank_disk_does_not_vote_for_one_that_another_node_has_met() {
+async fn a_blank_disk_does_not_vote_in_place_of_a_recorded_disk() {
     let group = Formatted::new();
     group.run(&[1, 2, 3]).await;
     group.directory.format(NodeId(3));
-    // Both have been restarted, so they know each other only from their disks.
+    // Both nodes have restarted, so they know each other only from their stored records.
     let two = group.start::<Raft>(2, &[1, 2, 3]).await.unwrap();
     let three = group.start::<Raft>(3, &[1, 2, 3]).await.unwrap();
     is_rejected(two, three).await;
@@ -137,16 +137,17 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
         until_free(settings.members[&NodeId(id)]).await;
         node::start(settings).await.unwrap()
     };
-    let (one, three) = (start(1).await, start(3).await);
-    until("there is a leader", || one.status().leader.is_some()).await;
-    one.shutdown().await.unwrap();
-    three.shutdown().await.unwrap();
+    let (node_1, node_3) = (start(1).await, start(3).await);
+    until("there is a leader", || node_1.status().leader.is_some()).await;
+    node_1.shutdown().await.unwrap();
+    node_3.shutdown().await.unwrap();
 
     cluster.format(NodeId(3));
     is_rejected(start(2).await, start(3).await).await;
 }
 
-/// The same for nodes that were formatted one by one, once the operator has named the disks.
+/// Nodes that were formatted separately get the same protection once the operator has named their
+/// disks.
 #[tokio::test]
 async fn disks_can_be_named_by_hand() {
     let group = Formatted::new();

@@ -26,15 +26,15 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     assert_eq!(unknown, Err(ManageError::Impossible));
     let disk = group.format(4);
     let address = ([127, 0, 0, 1], 9).into();
-    let nowhere = net_quic::member(NodeId(4), disk, address);
-    group.add(nowhere).await;
+    let unreachable_member = net_quic::member(NodeId(4), disk, address);
+    group.add(unreachable_member).await;
     // An election may take the whole time of an attempt.
-    let (unled, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
+    let (no_leader, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
     let early = loop {
         let early = operator
             .promote(NodeId(4), Duration::from_millis(100))
             .await;
-        if early != unled || attempts.next().is_none() {
+        if early != no_leader || attempts.next().is_none() {
             break early;
         }
     };
@@ -46,10 +46,10 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
         "{early:?}"
     );
     group.lead(1).await;
-    let not_here = group.nodes[&2].handle().remove(NodeId(4), TIMEOUT).await;
+    let follower_response = group.nodes[&2].handle().remove(NodeId(4), TIMEOUT).await;
     assert!(
-        matches!(not_here, Err(ManageError::NotLeader(_))),
-        "{not_here:?}"
+        matches!(follower_response, Err(ManageError::NotLeader(_))),
+        "{follower_response:?}"
     );
     group.remove(4).await;
 
@@ -62,17 +62,17 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     until(
         "it votes, and applies the same entries as the others",
         || {
-            let of = |id| {
+            let applied_count = |id| {
                 group.nodes[&id]
                     .counts()
                     .iter()
                     .find(|(name, _)| *name == "applied")
             };
-            let applies = of(4)
-                .zip(of(2))
+            let is_applying = applied_count(4)
+                .zip(applied_count(2))
                 .is_some_and(|(four, two)| four.1 > 0 && four.1 + 5000 > two.1);
-            let known = group.nodes[&4].group();
-            applies && known.is_some_and(|known| known.is_voter(NodeId(4)))
+            let membership = group.nodes[&4].group();
+            is_applying && membership.is_some_and(|membership| membership.is_voter(NodeId(4)))
         },
     )
     .await;
@@ -119,9 +119,12 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     .unwrap();
     group.format(4);
     group.join(4, Joins::New, Some(address)).await;
-    let left = *group.nodes.keys().find(|id| **id != 4).unwrap();
+    let remaining_node = *group.nodes.keys().find(|id| **id != 4).unwrap();
     until("it is turned away", || {
-        group.nodes[&left].stats().count(Counter::OtherDisk) > 0
+        group.nodes[&remaining_node]
+            .stats()
+            .count(Counter::OtherDisk)
+            > 0
             || group.nodes[&4].stats().count(Counter::OtherDisk) > 0
     })
     .await;
@@ -175,21 +178,25 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, names_disk
         .unwrap_or_default();
     let member = net_quic::member(NodeId(2), disk, address);
     let index = group.readmit(member.clone()).await;
-    // Not a second time: it is a member now.
-    let again = operator.add_learner(member, TIMEOUT).await;
-    assert_eq!(again, Err(ManageError::Impossible));
+    // Adding the node again fails, because it is now a member.
+    let duplicate_add = operator.add_learner(member, TIMEOUT).await;
+    assert_eq!(duplicate_add, Err(ManageError::Impossible));
     group.join(2, Joins::Again(index), Some(address)).await;
     group.promote(2).await;
 
     until("everybody knows the new disk", || {
-        let known = group.nodes[&1].group();
-        let known = known.filter(|known| known.index > index);
-        known.is_some_and(|known| known.member(NodeId(2)).is_some_and(|two| two.disk == disk))
+        let membership = group.nodes[&1].group();
+        let membership = membership.filter(|membership| membership.index > index);
+        membership.is_some_and(|membership| {
+            membership
+                .member(NodeId(2))
+                .is_some_and(|two| two.disk == disk)
+        })
     })
     .await;
     group.stop(3).await;
     load.goes_on(50).await;
-    // And again after a restart, because its log now contains its membership.
+    // The node is also accepted after a restart, because its log now contains its membership.
     group.stop(2).await;
     group.join(2, Joins::Again(index), Some(address)).await;
     load.goes_on(50).await;
@@ -218,8 +225,10 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let (second, address) = (NodeId(2), group.initial_members[&NodeId(2)]);
     until("the first node has kept the disk of the second", || {
-        let founding = Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
-        founding.is_some_and(|founding| founding.disks.contains_key(&second))
+        let bootstrap_record =
+            Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
+        bootstrap_record
+            .is_some_and(|bootstrap_record| bootstrap_record.disks.contains_key(&second))
     })
     .await;
     group.lead(3).await;
@@ -238,8 +247,8 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
     group.start(2, cut_off).await;
     // A busy machine may have made the first node the leader, which cannot reach the second.
     let votes = |node: u16| {
-        let known = group.nodes[&node].group();
-        known.is_some_and(|known| known.is_settled && known.is_voter(second))
+        let membership = group.nodes[&node].group();
+        membership.is_some_and(|membership| membership.is_settled && membership.is_voter(second))
     };
     for _ in 0..30 {
         if votes(3) {
@@ -263,8 +272,10 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let initial_members = group.initial_members.clone();
     until("the first node has kept the disk of the third", || {
-        let founding = Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
-        founding.is_some_and(|founding| founding.disks.contains_key(&NodeId(3)))
+        let bootstrap_record =
+            Founding::read(&RealFileSystem, &group.directory.data(NodeId(1))).unwrap();
+        bootstrap_record
+            .is_some_and(|bootstrap_record| bootstrap_record.disks.contains_key(&NodeId(3)))
     })
     .await;
     group.stop(1).await;
@@ -307,7 +318,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     until("the first node has caught up", || {
         group.nodes[&1]
             .group()
-            .is_some_and(|known| known.index > entry)
+            .is_some_and(|membership| membership.index > entry)
     })
     .await;
 }
@@ -323,7 +334,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     until("the first node knows the fourth", || {
         group.nodes[&1]
             .group()
-            .is_some_and(|known| known.is_voter(fourth))
+            .is_some_and(|membership| membership.is_voter(fourth))
     })
     .await;
     let address = group.nodes[&4].address();
@@ -342,7 +353,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     until("the first node has caught up", || {
         group.nodes[&1]
             .group()
-            .is_some_and(|known| known.index > entry)
+            .is_some_and(|membership| membership.index > entry)
     })
     .await;
 }

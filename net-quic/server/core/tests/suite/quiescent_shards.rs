@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, CLUSTER, TIMEOUT, introduce};
+use crate::support::{ANY_PORT, CLUSTER, TIMEOUT, introduce};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, NodeId, Wire, kv,
@@ -34,8 +34,8 @@ async fn add(client: &Client) {
     let key = keys.find(|key| shard_of(key, shards) == NodeId(1)).unwrap();
     let steps = vec![Step::Add { key, amount: 1 }];
     let mut session = client.session(TIMEOUT).await.unwrap();
-    let answer = session.call(kv::encode(&Operation::Transact { steps }));
-    let outcome = Outcome::decode(answer.await.unwrap()).unwrap();
+    let response = session.call(kv::encode(&Operation::Transact { steps }));
+    let outcome = Outcome::decode(response.await.unwrap()).unwrap();
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
 }
 
@@ -47,7 +47,7 @@ async fn a_quiescent_shard_gets_another_leader_when_its_machine_is_lost() {
     for id in [1, 2, 3].map(NodeId) {
         let identity = ca.issue(Role::Node(id)).unwrap();
         let members: BTreeMap<NodeId, SocketAddr> =
-            [1, 2, 3].map(|id| (NodeId(id), ANYWHERE.into())).into();
+            [1, 2, 3].map(|id| (NodeId(id), ANY_PORT.into())).into();
         let mut settings = Settings::<OverShards>::new(CLUSTER, id, identity, members);
         settings.limits.idle_timeout = 10 * TIMEOUT;
         let link = LinkControl::new(id.0.into());

@@ -67,7 +67,7 @@ async fn nodes_of_multi_paxos_are_ready_without_a_client() {
     }
 }
 
-/// In a rolling upgrade the next node is stopped then.
+/// A rolling upgrade stops the next node as soon as this node is ready.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
     let cluster = TestDir::new(3);
@@ -77,19 +77,19 @@ async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
     }
     let client = cluster.client().unwrap();
     let mut session = client.session(TIMEOUT).await.unwrap();
-    let led = ready(&running[0]).await.leadership.leader.unwrap();
+    let leader = ready(&running[0]).await.leadership.leader.unwrap();
     session.call("before").await.unwrap();
     for node in &running {
         ready(node).await;
     }
-    let place = running.iter().position(|node| node.id() != led).unwrap();
-    let id = running[place].id().0;
-    running.remove(place).shutdown().await.unwrap();
+    let follower_index = running.iter().position(|node| node.id() != leader).unwrap();
+    let id = running[follower_index].id().0;
+    running.remove(follower_index).shutdown().await.unwrap();
     for _ in 0..200 {
         session.call(vec![b'w'; 10_000]).await.unwrap();
     }
     let count = Count::default();
-    let again = start::<Raft>(&cluster, id, &count).await;
-    ready(&again).await;
+    let restarted = start::<Raft>(&cluster, id, &count).await;
+    ready(&restarted).await;
     assert_eq!(count.0.load(SeqCst), 201);
 }

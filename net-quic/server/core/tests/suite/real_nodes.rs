@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, TIMEOUT, ask, holdings, introduce, payment, transfer};
+use crate::support::{ANY_PORT, TIMEOUT, call_until_final, holdings, introduce, payment, transfer};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Wire,
@@ -32,7 +32,7 @@ async fn start_behind<A: Runnable>(
     id: u16,
 ) -> RunningNode<A> {
     let identity = directory.authority().issue(Role::Node(NodeId(id))).unwrap();
-    let members = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
+    let members = (1..=3).map(|id| (NodeId(id), ANY_PORT.into())).collect();
     let settings = Settings::<A> {
         durability: Durability::fsync(directory.data(NodeId(id))),
         link,
@@ -46,12 +46,12 @@ async fn put(client: &Client, sequence: u64, key: &'static str) {
         key: Bytes::from_static(key.as_bytes()),
         value: Bytes::from(sequence.to_string()),
     };
-    ask(client, CLIENT, sequence, kv::encode(&operation)).await;
+    call_until_final(client, CLIENT, sequence, kv::encode(&operation)).await;
 }
 
 async fn get(client: &Client, sequence: u64, key: &'static str) -> Bytes {
     let key = Bytes::from_static(key.as_bytes());
-    let result = ask(
+    let result = call_until_final(
         client,
         CLIENT,
         sequence,
@@ -75,24 +75,24 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
 
     let client = connect(introduce(nodes.values())).unwrap();
-    ask(&client, CLIENT, 0, Bytes::new()).await;
+    call_until_final(&client, CLIENT, 0, Bytes::new()).await;
     for sequence in 1..=100 {
         put(&client, sequence, "first").await;
     }
     let text = client.inspect(NodeId(1), TIMEOUT).await.unwrap();
-    let seen: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(seen["algorithm"], A::NAME);
-    assert_eq!(seen["boot"], 1);
-    assert!(seen["counts"]["syncs"].as_u64().unwrap() > 0, "{text}");
+    let status: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(status["algorithm"], A::NAME);
+    assert_eq!(status["boot"], 1);
+    assert!(status["counts"]["syncs"].as_u64().unwrap() > 0, "{text}");
 
     nodes.remove(&2).unwrap().shutdown().await.unwrap();
     for sequence in 101..=110 {
         put(&client, sequence, "second").await;
     }
 
-    let back = start::<A>(&directory, 2).await;
-    assert_eq!(back.boot().0, 2);
-    nodes.insert(2, back);
+    let restarted = start::<A>(&directory, 2).await;
+    assert_eq!(restarted.boot().0, 2);
+    nodes.insert(2, restarted);
     // With another node removed, everything from here on needs the restarted one.
     nodes.remove(&3).unwrap().shutdown().await.unwrap();
     let client = connect(introduce(nodes.values())).unwrap();
@@ -133,18 +133,26 @@ async fn transfers_survive_the_nodes_that_made_them() {
     let identity = ca.issue(Role::Client).unwrap();
     let connect = |addresses| Client::connect(addresses, &identity, Limits::default(), None);
     let (mut committed, mut sequence) = (0, 0);
-    for gone in [2, 1, 3] {
+    for stopped_node in [2, 1, 3] {
         let client = connect(introduce(nodes.values())).unwrap();
         transfer(&client, CLIENT, &mut sequence, 20).await;
         committed += 20;
-        nodes.remove(&gone).unwrap().shutdown().await.unwrap();
-        nodes.insert(gone, start::<TwoPhase>(&directory, gone).await);
+        nodes
+            .remove(&stopped_node)
+            .unwrap()
+            .shutdown()
+            .await
+            .unwrap();
+        nodes.insert(
+            stopped_node,
+            start::<TwoPhase>(&directory, stopped_node).await,
+        );
     }
     let client = connect(introduce(nodes.values())).unwrap();
-    for (node, each) in [(1, -2), (2, 1), (3, 1)] {
-        let held = holdings(&client, CLIENT, node).await;
-        assert_eq!(held.len(), 1);
-        assert_eq!(held[0].delta, each * committed, "node {node}");
+    for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
+        let node_holdings = holdings(&client, CLIENT, node).await;
+        assert_eq!(node_holdings.len(), 1);
+        assert_eq!(node_holdings[0].delta, delta * committed, "node {node}");
     }
     for node in nodes.into_values() {
         node.shutdown().await.unwrap();
@@ -168,29 +176,32 @@ async fn a_session_makes_no_transfer_twice() {
     let addresses = introduce(nodes.values());
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
     transfer(&client, CLIENT, &mut 0, 1).await;
-    // However busy the first node is, no other is asked: the call goes to the one that has
-    // responded.
-    let patient = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
-    let mut session = client.session_with(patient).await.unwrap();
+    // With a long attempt timeout, the session stays with the node that has responded, however busy
+    // that node is.
+    let long_timeout = SessionOptions::new(TIMEOUT).with_attempt(TIMEOUT);
+    let mut session = client.session_with(long_timeout).await.unwrap();
     link.command("loss clients 100%").unwrap();
-    // Longer than some attempts of a session that repeats them.
+    // Long enough for several attempts, if the session were to retry.
     session.patience = Duration::from_secs(4);
-    let again = kv::encode(&payment(2));
-    let arrives = async {
+    let second_transfer = kv::encode(&payment(2));
+    let arrival = async {
         while holdings(&client, CLIENT, 2).await[0].delta < 2 {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    let (called, arrived) = tokio::join!(session.call(again.clone()), timeout(TIMEOUT, arrives));
+    let (result, arrived) = tokio::join!(
+        session.call(second_transfer.clone()),
+        timeout(TIMEOUT, arrival)
+    );
     arrived.expect("it is committed");
-    assert!(matches!(called, Err(SessionError::Unknown)), "{called:?}");
+    assert!(matches!(result, Err(SessionError::Unknown)), "{result:?}");
     link.command("clear").unwrap();
-    let repeated = session.repeat(again).await;
+    let repeated = session.repeat(second_transfer).await;
     let expired = Refusal::SessionExpired;
     assert!(matches!(&repeated, Err(SessionError::Refused(why)) if *why == expired));
-    for (node, each) in [(1, -2), (2, 1), (3, 1)] {
-        let held = holdings(&client, CLIENT, node).await;
-        assert_eq!(held[0].delta, 2 * each, "node {node}");
+    for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
+        let node_holdings = holdings(&client, CLIENT, node).await;
+        assert_eq!(node_holdings[0].delta, 2 * delta, "node {node}");
     }
     for node in nodes.into_values() {
         node.shutdown().await.unwrap();
@@ -203,7 +214,7 @@ async fn a_directory_that_was_never_formatted_does_not_become_a_node() {
     std::fs::remove_dir_all(directory.data(NodeId(1))).unwrap();
     let ca = directory.authority();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
-    let members = BTreeMap::from([(NodeId(1), ANYWHERE.into())]);
+    let members = BTreeMap::from([(NodeId(1), ANY_PORT.into())]);
     let settings = Settings::<paxos::Paxos> {
         durability: Durability::fsync(directory.data(NodeId(1))),
         ..Settings::new(directory.id(), NodeId(1), identity, members)

@@ -6,7 +6,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, ask, holdings, introduce, transfer, until};
+use crate::support::{ANY_PORT, call_until_final, holdings, introduce, transfer, until};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, ClientId, Contract, NodeId, Wire,
@@ -72,12 +72,12 @@ impl Group {
         founders: &[u16],
     ) -> Result<RunningNode<A>, StartError> {
         let identity = self.identity(Role::Node(NodeId(id)));
-        let founders = founders.iter().map(|id| (NodeId(*id), ANYWHERE.into()));
+        let founders = founders.iter().map(|id| (NodeId(*id), ANY_PORT.into()));
         let cluster = identity.name().cluster;
         let mut settings = Settings::<A>::new(cluster, NodeId(id), identity, founders.collect());
         settings.durability = Durability::fsync(self.data(id));
         if id > 3 {
-            (settings.joins, settings.listen) = (node::Joins::New, Some(ANYWHERE.into()));
+            (settings.joins, settings.listen) = (node::Joins::New, Some(ANY_PORT.into()));
         }
         node::start(settings).await
     }
@@ -99,7 +99,7 @@ impl Group {
 async fn values_are_there_and_continue(client: &Client, run: u64) {
     let id = ClientId(u128::from(run) + 100);
     let mut sequence = 0;
-    ask(client, id, 0, Bytes::new()).await;
+    call_until_final(client, id, 0, Bytes::new()).await;
     for key in 0..10u64 {
         let name = Bytes::from(format!("key-{key}"));
         let expected = match run {
@@ -108,13 +108,13 @@ async fn values_are_there_and_continue(client: &Client, run: u64) {
         };
         sequence += 1;
         let get = kv::encode(&Operation::Get { key: name.clone() });
-        match kv::Outcome::decode(ask(client, id, sequence, get).await).unwrap() {
+        match kv::Outcome::decode(call_until_final(client, id, sequence, get).await).unwrap() {
             kv::Outcome::Value { value, .. } => assert_eq!(value, expected, "key {key}"),
             other => panic!("key {key}: {other:?}"),
         }
         sequence += 1;
         let value = format!("run {run} of {key}").into();
-        ask(
+        call_until_final(
             client,
             id,
             sequence,

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{ANYWHERE, CLUSTER};
+use crate::support::{ANY_PORT, CLUSTER};
 use consensus_core::{
     GroupId, NodeId, Protocol, Time,
     service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service},
@@ -18,15 +18,15 @@ const NODE: NodeId = NodeId(2);
 
 /// Records the management requests that it receives.
 #[derive(Clone, Default)]
-struct Asked(Arc<Mutex<Vec<Manage>>>);
+struct RequestRecorder(Arc<Mutex<Vec<Manage>>>);
 
-impl Service<OverShards> for Asked {
+impl Service<OverShards> for RequestRecorder {
     fn call(&mut self, _: Time, call: Call, out: &mut Outbox<OverShards>) {
         out.answer(call.id, Answer::Unknown);
     }
     fn event(&mut self, _: Time, _: <OverShards as Protocol>::Event, _: &mut Outbox<OverShards>) {}
-    fn manage(&mut self, _: Time, id: CallId, what: Manage, out: &mut Outbox<OverShards>) {
-        self.0.lock().unwrap().push(what);
+    fn manage(&mut self, _: Time, id: CallId, request: Manage, out: &mut Outbox<OverShards>) {
+        self.0.lock().unwrap().push(request);
         out.answer(id, Answer::Refused(Refusal::NotLeader(None)));
     }
 }
@@ -37,26 +37,26 @@ async fn a_node_that_stops_hands_over_whichever_shards_it_leads() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let identity = || ca.issue(Role::Node(NODE)).unwrap();
     let members = [1, 2, 3].map(NodeId);
-    let addresses = || members.map(|node| (node, ANYWHERE.into())).into();
+    let addresses = || members.map(|node| (node, ANY_PORT.into())).into();
     let transfer = [Manage::Transfer(None)];
 
-    let asked = Asked::default();
+    let requests = RequestRecorder::default();
     let settings = Settings::<OverShards>::new(CLUSTER, NODE, identity(), addresses());
-    let service = Box::new(asked.clone());
+    let service = Box::new(requests.clone());
     let node = node::start_with(settings, |_, _, _, _| service);
     let node = node.await.unwrap();
     assert_eq!(node.status().leader, None);
     node.shutdown().await.unwrap();
-    assert_eq!(*asked.0.lock().unwrap(), transfer);
+    assert_eq!(*requests.0.lock().unwrap(), transfer);
 
-    let asked = Asked::default();
+    let requests = RequestRecorder::default();
     let host = Host::start(HostSettings::new(CLUSTER, NODE, identity(), addresses()));
     let host = host.await.unwrap();
     let settings = ReplicaSettings::<OverShards>::new(GroupId(1), members);
-    let service = Box::new(asked.clone());
+    let service = Box::new(requests.clone());
     let replica = host.start_service(settings, |_, _, _, _| service);
     let replica = replica.await.unwrap();
     assert_eq!(replica.status().leader, None);
     host.shutdown().await;
-    assert_eq!(*asked.0.lock().unwrap(), transfer);
+    assert_eq!(*requests.0.lock().unwrap(), transfer);
 }

@@ -188,7 +188,7 @@ fn an_unknown_key_gets_no_advice_to_move_it() {
 }
 
 #[test]
-fn peers_are_told_the_advertised_address_and_not_the_listen_address() {
+fn peers_receive_the_advertised_address_and_not_the_listen_address() {
     let everywhere = VALID_CONFIG.replacen("listen = \"127.0.0.1", "listen = \"0.0.0.0", 1);
     let config = read("announced", &everywhere).expect("it is good");
     let announced = config.announced().map(|host| host.to_string());
@@ -419,7 +419,7 @@ fn a_serialized_configuration_reads_back_unchanged() {
 fn a_node_that_listens_everywhere_needs_no_ipv6() {
     let all = |text: &str, has_v6| {
         let address = text.parse().expect("an address");
-        values::everywhere(address, || has_v6).to_string()
+        values::supported_wildcard(address, || has_v6).to_string()
     };
     assert_eq!(all("[::]:4700", true), "[::]:4700");
     assert_eq!(all("[::]:4700", false), "0.0.0.0:4700");

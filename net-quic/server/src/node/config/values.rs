@@ -139,7 +139,7 @@ pub(super) fn listen<'de, D: serde::Deserializer<'de>>(
     let text = String::deserialize(deserializer)?;
     if let Ok(address) = visible(&text).trim().parse() {
         let has_v6 = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
-        return Ok(everywhere(address, has_v6));
+        return Ok(supported_wildcard(address, has_v6));
     }
     let host: HostAddress = text.parse().map_err(D::Error::custom)?;
     let resolved = host.to_string().to_socket_addrs();
@@ -157,7 +157,7 @@ pub(super) fn monitor<'de, D: serde::Deserializer<'de>>(
 }
 
 /// Replaces `[::]` with `0.0.0.0` on a machine without IPv6.
-pub(super) fn everywhere(address: SocketAddr, has_v6: impl FnOnce() -> bool) -> SocketAddr {
+pub(super) fn supported_wildcard(address: SocketAddr, has_v6: impl FnOnce() -> bool) -> SocketAddr {
     match address.ip() {
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) if !has_v6() => {
             (Ipv4Addr::UNSPECIFIED, address.port()).into()

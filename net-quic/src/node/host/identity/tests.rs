@@ -18,7 +18,7 @@ fn connected_with(disk: DiskId) -> MemberDisks {
     MemberDisks {
         group: GROUP,
         connected: Box::new(move |node| Some(if node == THREE { disk } else { OTHER })),
-        met: peer_disks,
+        peer_disks,
         growth: Arc::default(),
     }
 }
@@ -35,7 +35,7 @@ fn give_log(replica: &ReplicaIdentity, listed_disk: DiskId, (index, committed): 
         ..Membership::default()
     };
     let (index, committed) = (Index(index), Index(committed));
-    let standing = (replica.own).standing(replica.node, [(index, &members)], committed);
+    let standing = (replica.own_disk).standing(replica.node, [(index, &members)], committed);
     let rosters = [Roster::new(index, members, committed, standing)];
     replica.follow(
         Some(watch::channel(rosters.into()).1),
@@ -79,8 +79,8 @@ fn a_successor_responds_to_no_lagging_node_before_it_has_caught_up() {
     let reached_by = |listed_disk| reaches(&first(listed_disk, DISK), &second);
     assert!(!reached_by(UNNAMED) && !reached_by(DISK));
     assert!(!reached_by(identity(DISK, Lsn(900))));
-    assert!(reached_by(second.own.id()));
-    give_log(&second, second.own.id(), (20, 20));
+    assert!(reached_by(second.own_disk.id()));
+    give_log(&second, second.own_disk.id(), (20, 20));
     // The replica has caught up. It may lead, and be the only node from which the others can catch
     // up.
     assert!(reached_by(UNNAMED) && reached_by(DISK));

@@ -40,7 +40,7 @@ async fn no_state_is_written_after_the_end_of_its_replica() {
         drop(drop_guard);
         Bytes::new()
     };
-    let mut snapshot_saves = keep(group_5, Box::new(chunk)).keeps.subscribe();
+    let mut snapshot_saves = keep(group_5, Box::new(chunk)).last_save_error.subscribe();
     for group in [group_1, group_5] {
         endpoint.forget(group);
     }
@@ -72,7 +72,7 @@ async fn hanging(endpoint: &Endpoint, dir: &Path) -> Vec<std::sync::mpsc::Sender
             let _ = release_rx.recv();
             Bytes::new()
         };
-        let transfers = kept_by(GroupId(group), &dir.join(group.to_string()), endpoint);
+        let transfers = group_transfers_in(GroupId(group), &dir.join(group.to_string()), endpoint);
         let chunks = Chunks::new(std::iter::once_with(chunk));
         Keeper(transfers).keep(manifest(), chunks);
         started_rx.recv().await.unwrap();
@@ -90,15 +90,15 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
     for have_ended in [true, false] {
         let endpoint = endpoint(&authority, 1, Limits::default());
         let _blocked = hanging(&endpoint, dir).await;
-        let other = kept_by(GroupId(9), &dir.join("other"), &endpoint);
-        let mut snapshot_saves = other.keeps.subscribe();
+        let other = group_transfers_in(GroupId(9), &dir.join("other"), &endpoint);
+        let mut snapshot_saves = other.last_save_error.subscribe();
         let chunks = Chunks::new(std::iter::once(Bytes::from_static(b"state")));
         Keeper(Arc::clone(&other)).keep(manifest(), chunks);
         if have_ended {
             (1..=CONCURRENT_SNAPSHOTS_MAX as u32).for_each(|group| endpoint.forget(GroupId(group)));
         } else {
             tokio::time::pause();
-            tokio::time::advance(keeper::COPIED_WITHIN).await;
+            tokio::time::advance(keeper::FIRST_CHUNK_TIMEOUT).await;
         }
         snapshot_saves.changed().await.unwrap();
         assert_eq!(*snapshot_saves.borrow(), None);
@@ -112,8 +112,8 @@ async fn applications_that_hang_in_their_snapshots_do_not_stop_those_of_other_gr
 async fn a_state_that_is_copied_before_its_first_chunk_comes_does_not_hang() {
     // The sessions come before the state.
     let count = AtomicU64::new(1);
-    let mut hang_detector = std::pin::pin!(keeper::hangs(&count));
-    let copy_time = keeper::COPIED_WITHIN - Duration::from_secs(1);
+    let mut hang_detector = std::pin::pin!(keeper::wait_for_stall(&count));
+    let copy_time = keeper::FIRST_CHUNK_TIMEOUT - Duration::from_secs(1);
     assert!(timeout(copy_time, &mut hang_detector).await.is_err());
     // The application hangs after its first chunk.
     count.store(2, Relaxed);
@@ -182,9 +182,11 @@ fn no_snapshot_is_deleted_after_the_end_of_its_replica() {
         let endpoint = endpoint(&authority, 1, Limits::default());
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        let transfers = kept_in(dir, &endpoint);
-        let (keeper, mut snapshot_saves) =
-            (Keeper(Arc::clone(&transfers)), transfers.keeps.subscribe());
+        let transfers = transfers_in(dir, &endpoint);
+        let (keeper, mut snapshot_saves) = (
+            Keeper(Arc::clone(&transfers)),
+            transfers.last_save_error.subscribe(),
+        );
         for number in 1..=3 {
             let (id, index) = (SnapshotId(number.into()), Index(number));
             let chunks = Chunks::new(std::iter::empty());

@@ -1,6 +1,6 @@
 //! A group of a replicated log on real nodes, whose members a test changes.
 
-use super::{ANYWHERE, TIMEOUT, introduce, until, until_free};
+use super::{ANY_PORT, TIMEOUT, introduce, until, until_free};
 use consensus_core::{
     DiskId, Index, NodeId,
     contract::replicated_log::{LogRole, Member},
@@ -14,7 +14,7 @@ use net_quic::{
 use std::{collections::BTreeMap, net::SocketAddr};
 use tokio::time::timeout;
 
-/// A group, its clients, and the directory that all of it is in.
+/// A group with its clients and its cluster directory.
 pub(crate) struct Group<A: LogProtocol> {
     pub(crate) options: A::Options,
     pub(crate) nodes: BTreeMap<u16, RunningNode<A>>,
@@ -25,7 +25,7 @@ pub(crate) struct Group<A: LogProtocol> {
 }
 
 /// Whether a node considers itself the leader.
-pub(crate) fn leads<A: LogProtocol>(node: &RunningNode<A>) -> bool {
+pub(crate) fn is_leader<A: LogProtocol>(node: &RunningNode<A>) -> bool {
     let view = node.status().log;
     view.is_some_and(|view| view.role == LogRole::Leader)
 }
@@ -34,7 +34,7 @@ impl<A: LogProtocol> Group<A> {
     /// Bootstraps a group of nodes 1 to 3.
     pub(crate) async fn of_three(options: A::Options) -> Self {
         let directory = TestDir::formatted_separately(3);
-        let unknown: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), ANYWHERE.into())).collect();
+        let unknown: BTreeMap<_, _> = (1..=3).map(|id| (NodeId(id), ANY_PORT.into())).collect();
         let mut nodes = BTreeMap::new();
         for id in 1..=3 {
             let settings = settings::<A>(&directory, id, &options, &unknown);
@@ -82,7 +82,7 @@ impl<A: LogProtocol> Group<A> {
         }
         let joining = |settings: &mut Settings<A>| {
             settings.joins = joins;
-            settings.listen = Some(listen.unwrap_or(ANYWHERE.into()));
+            settings.listen = Some(listen.unwrap_or(ANY_PORT.into()));
         };
         self.start(id, joining).await;
         let address = self.nodes[&id].address();
@@ -104,37 +104,37 @@ impl<A: LogProtocol> Group<A> {
 
     /// Adds a learner.
     pub(crate) async fn add(&self, member: Member) {
-        made(async || self.operator.add_learner(member.clone(), TIMEOUT).await).await;
+        retry_change(async || self.operator.add_learner(member.clone(), TIMEOUT).await).await;
     }
 
     pub(crate) async fn promote(&self, id: u16) {
-        made(async || self.operator.promote(NodeId(id), TIMEOUT).await).await;
+        retry_change(async || self.operator.promote(NodeId(id), TIMEOUT).await).await;
     }
 
     pub(crate) async fn remove(&self, id: u16) {
-        made(async || self.operator.remove(NodeId(id), TIMEOUT).await).await;
+        retry_change(async || self.operator.remove(NodeId(id), TIMEOUT).await).await;
     }
 
-    /// Returns the entry that has added it again.
+    /// Readmits `member`, and returns the index of the entry that added it.
     pub(crate) async fn readmit(&self, member: Member) -> Index {
-        let entry = made(async || self.operator.readmit(member.clone(), TIMEOUT).await);
+        let entry = retry_change(async || self.operator.readmit(member.clone(), TIMEOUT).await);
         entry.await.unwrap()
     }
 
     /// Transfers leadership until this node leads.
     pub(crate) async fn lead(&self, id: u16) {
-        let led = timeout(TIMEOUT, async {
-            while !leads(&self.nodes[&id]) {
+        let transferred = timeout(TIMEOUT, async {
+            while !is_leader(&self.nodes[&id]) {
                 let to = Some(NodeId(id));
                 match self.operator.transfer_leadership(to, TIMEOUT).await {
                     Ok(_) | Err(ManageError::TransferFailed | ManageError::Unknown) => {}
                     Err(error) if error.is_transient() => {}
                     // The node has been elected meanwhile.
-                    Err(error) => assert!(leads(&self.nodes[&id]), "{error}"),
+                    Err(error) => assert!(is_leader(&self.nodes[&id]), "{error}"),
                 }
             }
         });
-        assert!(led.await.is_ok(), "node {id} does not lead");
+        assert!(transferred.await.is_ok(), "node {id} does not lead");
     }
 
     pub(crate) async fn stop(&mut self, id: u16) {
@@ -143,7 +143,7 @@ impl<A: LogProtocol> Group<A> {
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let mut nodes = self.nodes.values();
-        nodes.find(|node| leads(node)).map(RunningNode::id)
+        nodes.find(|node| is_leader(node)).map(RunningNode::id)
     }
 
     /// A client whose program knows only the initial members.
@@ -162,7 +162,7 @@ impl<A: LogProtocol> Group<A> {
 /// Retries a membership change whose leader was lost, which happens when a busy machine stalls for
 /// an election timeout. Returns its index, unless an attempt whose response was lost made the
 /// change.
-async fn made(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<Index> {
+async fn retry_change(change: impl AsyncFn() -> Result<Index, ManageError>) -> Option<Index> {
     for attempt in 0..4 {
         match change().await {
             Err(ManageError::Unknown) => {}

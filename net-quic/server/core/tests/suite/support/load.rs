@@ -33,12 +33,12 @@ impl Load {
             done: watch::Sender::default(),
             clients: JoinSet::new(),
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         for number in 0..4 {
             let (stop, history) = (Arc::clone(&load.stop), Arc::clone(&load.history));
             let (done, client) = (load.done.clone(), clients.clone());
             load.clients.spawn(async move {
-                let now = || Time::from_nanos(began.elapsed().as_nanos() as u64);
+                let now = || Time::from_nanos(started_at.elapsed().as_nanos() as u64);
                 let mut session = client.session(TIMEOUT).await.unwrap();
                 for round in 0u64.. {
                     if stop.load(SeqCst) {
@@ -52,15 +52,16 @@ impl Load {
                         let value = Bytes::from(format!("{number} {round} {:500}", ""));
                         Operation::Put { key, value }
                     };
-                    let asked = history
-                        .lock()
-                        .unwrap()
-                        .invoke(number, now(), operation.clone());
+                    let invocation =
+                        history
+                            .lock()
+                            .unwrap()
+                            .invoke(number, now(), operation.clone());
                     // The session's timeout is longer than every change of members, so an error
                     // here is a real one.
                     let result = session.call(kv::encode(&operation)).await.unwrap();
                     let outcome = kv::Outcome::decode(result).unwrap();
-                    history.lock().unwrap().answer(asked, now(), outcome);
+                    history.lock().unwrap().answer(invocation, now(), outcome);
                     done.send_modify(|done| *done += 1);
                 }
             });
@@ -72,15 +73,15 @@ impl Load {
     pub(crate) async fn goes_on(&self, count: u64) {
         let mut done = self.done.subscribe();
         let goal = *done.borrow() + count;
-        let reached = timeout(TIMEOUT, done.wait_for(|done| *done >= goal));
-        assert!(reached.await.is_ok(), "the clients do not go on");
+        let wait = timeout(TIMEOUT, done.wait_for(|done| *done >= goal));
+        assert!(wait.await.is_ok(), "the clients do not go on");
     }
 
     /// Ends the load, and checks that its history is linearizable.
     pub(crate) async fn end(self) {
         self.stop.store(true, SeqCst);
-        for ended in self.clients.join_all().await {
-            let () = ended;
+        for result in self.clients.join_all().await {
+            let () = result;
         }
         let history = Arc::into_inner(self.history).unwrap().into_inner().unwrap();
         let report = linearizable::check(&history.finish());

@@ -24,10 +24,10 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xC0FFEE);
-/// Longer than anything here takes: a test that reaches it has failed.
+/// A timeout that only a failing test reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A port that the system chooses.
-pub(crate) const ANYWHERE: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
+pub(crate) const ANY_PORT: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
 /// A node that was stopped a moment ago may still hold its port.
 pub(crate) async fn until_free(address: SocketAddr) {
@@ -53,7 +53,12 @@ pub(crate) fn introduce<'a, A: Runnable>(
 }
 
 /// Calls in one session until the response is final.
-pub(crate) async fn ask(client: &Client, id: ClientId, sequence: u64, body: Bytes) -> Bytes {
+pub(crate) async fn call_until_final(
+    client: &Client,
+    id: ClientId,
+    sequence: u64,
+    body: Bytes,
+) -> Bytes {
     loop {
         let call = client.call(id, Sequence(sequence), body.clone(), TIMEOUT);
         match call.await.unwrap() {
@@ -66,7 +71,7 @@ pub(crate) async fn ask(client: &Client, id: ClientId, sequence: u64, body: Byte
     }
 }
 
-async fn ask_bank(
+async fn call_bank(
     client: &Client,
     id: ClientId,
     node: u16,
@@ -74,8 +79,8 @@ async fn ask_bank(
     operation: &Operation,
 ) -> Outcome {
     let body = kv::encode(operation);
-    let answer = client.call_at(NodeId(node), id, Sequence(sequence), body, TIMEOUT);
-    match answer.await.unwrap() {
+    let response = client.call_at(NodeId(node), id, Sequence(sequence), body, TIMEOUT);
+    match response.await.unwrap() {
         Answer::Done(result) => Outcome::decode(result).unwrap(),
         other => panic!("nothing else is going on: {other:?}"),
     }
@@ -100,7 +105,7 @@ pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, 
         while committed < count {
             *sequence += 1;
             let transfer = payment(*sequence);
-            match ask_bank(client, id, 1, *sequence, &transfer).await {
+            match call_bank(client, id, 1, *sequence, &transfer).await {
                 Outcome::Committed { .. } => committed += 1,
                 // The coordinator does not know yet that a restarted node runs.
                 Outcome::Aborted { .. } => sleep(Duration::from_millis(10)).await,
@@ -114,7 +119,7 @@ pub(crate) async fn transfer(client: &Client, id: ClientId, sequence: &mut u64, 
 /// The accounts that a node has changed, once none of its transactions is in doubt: after a restart it asks
 /// the coordinator for their outcomes first.
 pub(crate) async fn holdings(client: &Client, id: ClientId, node: u16) -> Vec<Update> {
-    let audit = async || match ask_bank(client, id, node, 1, &Operation::Audit {}).await {
+    let audit = async || match call_bank(client, id, node, 1, &Operation::Audit {}).await {
         Outcome::Holdings {
             changed, prepared, ..
         } if prepared.is_empty() => Ok(changed),
