@@ -69,6 +69,7 @@ pub struct BackupOptions {
     /// A source node has failed after this long without progress. It first writes its state to its
     /// own disk, which takes about 30 s per gigabyte. Default 10 minutes. A node that is
     /// unreachable or not catching up is replaced after seconds if another node responds.
+    #[doc(alias = "timeout")]
     pub patience: Duration,
     /// For [`Client::backup_groups`]: how many nodes may fail to list their groups. A group that
     /// exists only on those nodes would be missing from the backup, so keep this below the number

@@ -342,7 +342,7 @@ impl ClusterDir {
     /// An in-memory `machine` must be empty on every node and at every start, because only the log
     /// may fill it. Preloaded data would silently be missing on nodes that join later, and on this
     /// one after a restart. To start from existing data, use
-    /// [`found_with`](crate::recovery::found_with).
+    /// [`bootstrap_with`](crate::recovery::bootstrap_with).
     ///
     /// Do not wrap this in a timeout, because reading a large log is slow. If the future is
     /// dropped, reading continues and further starts fail until it has finished. The next start

@@ -39,6 +39,7 @@ pub mod backup;
 pub mod checksum;
 mod client;
 pub mod cluster_dir;
+mod compat;
 mod error;
 #[cfg(feature = "hostile")]
 pub mod hostile;

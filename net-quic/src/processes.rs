@@ -259,6 +259,7 @@ impl Processes {
     ///
     /// # Panics
     /// If the process status cannot be read.
+    #[doc(alias = "has_exited")]
     pub fn has_ended(&self, node: NodeId) -> bool {
         let mut running = self.running();
         let child = running.get_mut(&node);
@@ -279,6 +280,7 @@ impl Processes {
     ///
     /// # Panics
     /// If it cannot be started, or its output is not UTF-8.
+    #[doc(alias = "run_client")]
     pub fn ask(&self, args: &[&str]) -> Result<String, String> {
         let output = self.command(args).output().expect("it runs");
         let text = |bytes| String::from_utf8(bytes).expect("clients print text");

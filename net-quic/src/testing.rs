@@ -174,6 +174,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     ///
     /// # Panics
     /// If the node was not started.
+    #[doc(alias = "wait_for_exit")]
     pub async fn ended(&mut self, node: NodeId) -> Result<(), NodeError> {
         let running = self.nodes.get_mut(&node);
         let running = running.unwrap_or_else(|| panic!("node {node} does not run"));

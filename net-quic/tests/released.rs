@@ -171,3 +171,14 @@ mod node {
         }
     }
 }
+
+/// Renamed functions keep their former names and signatures.
+fn renamed_functions<A: net_quic::node::LogProtocol, S: consensus_core::StateMachine + 'static>() {
+    use net_quic::{ClusterDir, Identity, NetError, node::RunningNode, recovery};
+    use std::{net::SocketAddr, path::Path};
+
+    let _: fn(Identity, &Path) -> Result<Identity, NetError> = Identity::revoking_those_in;
+    let _: fn(&RunningNode<A>) -> bool = RunningNode::is_resting;
+    let _: fn(S, &Path, &[SocketAddr]) -> Result<ClusterDir, recovery::RecoveryError> =
+        recovery::found_with::<A, S>;
+}

@@ -16,6 +16,7 @@ use net_quic::Session;
 use std::{panic::AssertUnwindSafe, time::Duration};
 
 /// One operation to send.
+#[doc(alias = "Request")]
 pub struct Question {
     /// Whether the operation reads or writes.
     pub kind: Kind,

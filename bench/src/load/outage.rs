@@ -31,6 +31,7 @@ pub struct Outages {
 
 /// A period of unavailability after a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[doc(alias = "Outage")]
 pub struct Away {
     /// Its start.
     pub since: Duration,

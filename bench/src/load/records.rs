@@ -22,6 +22,7 @@ use std::{
 };
 
 /// An operation that has started.
+#[doc(alias = "PendingOperation")]
 pub struct Begun {
     /// Index of the client.
     pub client: u32,

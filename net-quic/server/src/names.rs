@@ -20,6 +20,7 @@ fn plain(name: &str) -> String {
 }
 
 /// `; did you mean …?` when a word is similar to a known one; otherwise empty.
+#[doc(alias = "did_you_mean")]
 pub fn meant<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
     let with_distance =

@@ -313,6 +313,7 @@ impl Client {
 
     /// The node after `node` in ID order, wrapping around.
     #[must_use]
+    #[doc(alias = "next_node")]
     pub fn after(&self, node: NodeId) -> NodeId {
         self.directory().after(node)
     }

@@ -55,6 +55,7 @@ pub struct Session {
     /// Whether the service deduplicates retried calls.
     deduplicates: bool,
     /// How long a call is retried before the session gives up.
+    #[doc(alias = "timeout")]
     pub patience: Duration,
 }
 

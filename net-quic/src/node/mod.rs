@@ -257,7 +257,7 @@ impl<A: Runnable> RunningNode<A> {
     /// Whether the replica is quiescent: its Raft or Multi-Paxos group is idle, and it has stopped
     /// its heartbeats and timers.
     #[must_use]
-    pub fn is_resting(&self) -> bool {
+    pub fn is_quiescent(&self) -> bool {
         self.running.watch().is_resting()
     }
 

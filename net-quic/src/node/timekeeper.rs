@@ -22,6 +22,7 @@ impl<A: LogProtocol> ReplicaNode<A> {
     ///
     /// # Panics
     /// Outside a tokio runtime.
+    #[doc(alias = "start_clock")]
     pub fn keep_time(
         &self,
         period: Duration,

@@ -259,7 +259,7 @@ impl Identity {
     ///
     /// # Errors
     /// If the file cannot be read, holds no CRL, or holds a CRL with which handshakes would fail.
-    pub fn revoking_those_in(self, file: &Path) -> Result<Self, NetError> {
+    pub fn with_crl_file(self, file: &Path) -> Result<Self, NetError> {
         let lists = revocation::read(file, &self)?;
         Ok(self.revoking(lists))
     }
@@ -316,6 +316,7 @@ impl Identity {
 
     /// Replaces the trusted CAs.
     #[must_use]
+    #[doc(alias = "with_root_certificates")]
     pub fn trusting(mut self, trust: Vec<CertificateDer<'static>>) -> Self {
         if let Some(end) = chain_expiry(&self.chain, &trust) {
             self.name.not_after = end;
@@ -335,6 +336,7 @@ impl Identity {
     /// also match certificates of other CAs, so that a new CA can revoke certificates that the old
     /// one issued.
     #[must_use]
+    #[doc(alias = "with_crls")]
     pub fn revoking(mut self, lists: Vec<CertificateRevocationListDer<'static>>) -> Self {
         self.revoked = lists;
         self

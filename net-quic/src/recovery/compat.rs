@@ -1,6 +1,8 @@
-//! The released entry points that [`create_cluster`] replaces.
+//! The released entry points that [`create_cluster`] and [`bootstrap_with`] replace.
 
-use super::{HostSurvivor, RecoveryError, RecoveryOptions, Source, Survivor, create_cluster};
+use super::{
+    HostSurvivor, RecoveryError, RecoveryOptions, Source, Survivor, bootstrap_with, create_cluster,
+};
 use crate::{
     ClusterDir,
     backup::{Backup, GroupsBackup},
@@ -8,6 +10,19 @@ use crate::{
 };
 use consensus_core::{StateMachine, runtime::Runnable};
 use std::{io, net::SocketAddr, path::Path, slice, sync::atomic::AtomicBool};
+
+/// The former name of [`bootstrap_with`].
+///
+/// # Errors
+/// [`RecoveryError`].
+#[deprecated(note = "renamed to `bootstrap_with`")]
+pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
+    state: S,
+    dir: &Path,
+    addresses: &[SocketAddr],
+) -> Result<ClusterDir, RecoveryError> {
+    bootstrap_with::<A, S>(state, dir, addresses)
+}
 
 /// [`create_cluster`] from [`Source::Backup`].
 ///

@@ -31,7 +31,7 @@ use std::{
 /// #     read_old_database: fn() -> Store,
 /// # ) -> Result<(), Box<dyn std::error::Error>> {
 /// let addresses = ["10.0.0.1:7000".parse()?, "10.0.0.2:7000".parse()?, "10.0.0.3:7000".parse()?];
-/// let cluster = net_quic::recovery::found_with::<A, _>(read_old_database(), "cluster".as_ref(), &addresses)?;
+/// let cluster = net_quic::recovery::bootstrap_with::<A, _>(read_old_database(), "cluster".as_ref(), &addresses)?;
 /// let node = cluster.start::<A, _>(NodeId(1), Store::default()).await?;
 /// # Ok(())
 /// # }
@@ -50,7 +50,7 @@ use std::{
 ///
 /// # Panics
 /// If taking the snapshot of `state` panics.
-pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
+pub fn bootstrap_with<A: LogProtocol, S: StateMachine + 'static>(
     state: S,
     dir: &Path,
     addresses: &[SocketAddr],

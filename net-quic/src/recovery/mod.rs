@@ -1,5 +1,5 @@
 //! Disaster recovery: [`create_cluster`] bootstraps a new cluster from a backup, or from the
-//! surviving nodes of a cluster that has lost disks. [`found_with`] bootstraps a cluster from
+//! surviving nodes of a cluster that has lost disks. [`bootstrap_with`] bootstraps a cluster from
 //! external data.
 //!
 //! Recovery always creates a new cluster with its own CA, certificates and disks. It inherits no
@@ -35,11 +35,12 @@ mod with_state;
 
 #[allow(deprecated)]
 pub use compat::{
-    recover, recover_groups, recover_groups_unless, recover_groups_with_state, recover_unless,
-    recover_with_state, restore, restore_groups, restore_groups_unless, restore_unless,
+    found_with, recover, recover_groups, recover_groups_unless, recover_groups_with_state,
+    recover_unless, recover_with_state, restore, restore_groups, restore_groups_unless,
+    restore_unless,
 };
 pub use create::{RecoveryOptions, Source, create_cluster};
-pub use existing::found_with;
+pub use existing::bootstrap_with;
 pub use host_survivor::HostSurvivor;
 pub use registers::RegisterSurvivors;
 pub use survivor::Survivor;

@@ -82,7 +82,8 @@ async fn start<A: LogProtocol>(cluster: &ClusterDir, end: u32) -> Vec<ReplicaNod
 async fn check_existing_data<A: LogProtocol>() {
     let directory = TempDir::new().unwrap();
     let dir = directory.path().join("cluster");
-    let bootstrap = || recovery::found_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
+    let bootstrap =
+        || recovery::bootstrap_with::<A, _>(Numbers::below(OLD), &dir, &free_addresses(3));
     let cluster = bootstrap().unwrap();
     let second_attempt = bootstrap();
     assert!(
@@ -156,7 +157,7 @@ impl StateMachine for OnDisk {
 async fn a_restart_does_not_set_a_state_on_disk_back_to_the_existing_data() {
     let directory = TempDir::new().unwrap();
     let (dir, addresses) = (directory.path().join("cluster"), free_addresses(1));
-    let cluster = recovery::found_with::<Raft, _>(OnDisk::default(), &dir, &addresses).unwrap();
+    let cluster = recovery::bootstrap_with::<Raft, _>(OnDisk::default(), &dir, &addresses).unwrap();
     let state = OnDisk::default();
     for _ in 0..2 {
         let node = cluster.start::<Raft, _>(NodeId(1), state.clone()).await;
@@ -174,7 +175,7 @@ fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     let dir = directory.path().join("cluster");
     let used = OnDisk::default();
     used.applied.store(7, SeqCst);
-    let rejected = recovery::found_with::<Raft, _>(used, &dir, &free_addresses(1));
+    let rejected = recovery::bootstrap_with::<Raft, _>(used, &dir, &free_addresses(1));
     let reason = rejected.unwrap_err().to_string();
     assert!(
         reason.contains("entry 7") && reason.contains("`restore`"),
@@ -194,7 +195,8 @@ async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
     );
     let clusters = [
         ClusterDir::open_or_create(&blank, &free_addresses(1)).unwrap(),
-        recovery::found_with::<Raft, _>(OnDisk::default(), &restored, &free_addresses(1)).unwrap(),
+        recovery::bootstrap_with::<Raft, _>(OnDisk::default(), &restored, &free_addresses(1))
+            .unwrap(),
     ];
     for cluster in clusters {
         let used = OnDisk::default();

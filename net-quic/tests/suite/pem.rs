@@ -170,7 +170,7 @@ fn a_file_of_two_lists_of_revoked_certificates_never_counts_as_one() {
     };
     let (first, second) = (list(), list());
     let file = directory.file("revoked.pem");
-    let load = || directory.load().unwrap().revoking_those_in(&file);
+    let load = || directory.load().unwrap().with_crl_file(&file);
     for (case, bytes) in readable(&first, &second) {
         fs::write(&file, bytes).unwrap();
         let read = load().unwrap_or_else(|error| panic!("{case}: {error}"));

@@ -117,7 +117,7 @@ fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
     let (identity, file) = (ca.issue(ONE).unwrap(), directory.path().join("revoked.pem"));
     let load = |der: &[u8]| {
         write_pem(&file, "X509 CRL", der);
-        identity.clone().revoking_those_in(&file)
+        identity.clone().with_crl_file(&file)
     };
     let mut list = ca.revoke(&[]).unwrap().to_vec();
     load(&list).unwrap();
@@ -126,7 +126,7 @@ fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
     assert!(error.contains("line 1: the list's signature"), "{error}");
 
     let version_1 = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/openssl/crl-version-1.pem");
-    let error = identity.revoking_those_in(&version_1).unwrap_err();
+    let error = identity.with_crl_file(&version_1).unwrap_err();
     assert!(error.to_string().contains("`crlnumber`"), "{error}");
 }
 

@@ -209,7 +209,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let list = dir.path().join("revoked.pem");
         fs::write(&list, &second).expect("a temporary file");
-        let read = other.clone().revoking_those_in(&list);
+        let read = other.clone().with_crl_file(&list);
         let read = read.expect("nodes read it");
         assert_eq!(read.revoked().len(), 2);
         assert_eq!(read.revoked()[1], foreign_list);

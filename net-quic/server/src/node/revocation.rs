@@ -24,7 +24,7 @@ pub(super) fn load(
         .flat_map(|authority| files_beside(authority));
     let mut lists = Vec::new();
     for file in configured.map(Path::to_owned).into_iter().chain(crl_files) {
-        for list in identity.clone().revoking_those_in(&file)?.revoked() {
+        for list in identity.clone().with_crl_file(&file)?.revoked() {
             if !lists.contains(list) {
                 lists.push(list.clone());
             }

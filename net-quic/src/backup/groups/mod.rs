@@ -27,6 +27,7 @@ impl GroupsBackup {
     /// Whether a file starts with the magic number of a backup of many groups. False if it cannot
     /// be read.
     #[must_use]
+    #[doc(alias = "has_magic")]
     pub fn is_in(file: &Path) -> bool {
         starts_with(file, format::MAGIC)
     }

@@ -58,6 +58,7 @@ impl ShardBackup {
     /// Whether a file starts with the magic number of a shard backup, as opposed to a log backup.
     /// False if it cannot be read.
     #[must_use]
+    #[doc(alias = "has_magic")]
     pub fn is_in(file: &Path) -> bool {
         starts_with(file, MAGIC)
     }

@@ -95,7 +95,7 @@ async fn a_caller_of_a_multipaxos_group_waits_little_longer_than_the_election() 
 async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
     let group = Group::<A>::of_three(options).await;
     for calls in [true, false] {
-        let all_rest = || group.nodes.values().all(RunningNode::is_resting);
+        let all_rest = || group.nodes.values().all(RunningNode::is_quiescent);
         until("the group rests", all_rest).await;
         let follower = group.nodes.values().find(|node| !is_leader(node)).unwrap();
         let sent = || follower.counts().messages_sent;

@@ -313,6 +313,7 @@ impl Config {
     }
 
     /// The nodes that the file or the supervisor lists, sorted by ID.
+    #[doc(alias = "initial_members")]
     pub fn founders(&self) -> Vec<NodeId> {
         let mut nodes: Vec<_> = match self.supervisor {
             Some(supervisor) => (1..=supervisor.nodes).map(NodeId).collect(),
