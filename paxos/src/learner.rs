@@ -76,7 +76,11 @@ impl Paxos {
         let accepted = self.slots[slot]
             .register
             .accepted_of(version)
-            .filter(|accepted| accepted.value == acceptance.value);
+            .filter(|accepted| {
+                // Usually both are the same buffer, which has left the cache during the sync.
+                core::ptr::eq(&accepted.value[..], &acceptance.value[..])
+                    || accepted.value == acceptance.value
+            });
         let copied = || Acceptance {
             value: kept(&acceptance.value),
             ..acceptance

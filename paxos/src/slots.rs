@@ -5,7 +5,7 @@ use crate::{acceptor::Register, learner::Learned, proposer::Proposal, sticky::Te
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{
     contract::register::{Key, Version},
-    hashed::HashedMap,
+    hashed::KeyIndex,
     wire::kept,
 };
 use core::ops::{Index, IndexMut};
@@ -31,7 +31,7 @@ pub(crate) struct Slot {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Slots {
-    ids: HashedMap<Key, SlotId>,
+    ids: KeyIndex,
     pages: Vec<Vec<Slot>>,
     /// The number of slots with a promise or an acceptance.
     pub(crate) register_count: usize,
@@ -41,7 +41,7 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn len(&self) -> usize {
-        self.ids.len()
+        self.ids.count()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Slot> {
@@ -49,7 +49,7 @@ impl Slots {
     }
 
     pub(crate) fn find(&self, key: &Key) -> Option<SlotId> {
-        self.ids.get(key).copied()
+        self.ids.get(key).map(SlotId)
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&Slot> {
@@ -57,17 +57,18 @@ impl Slots {
     }
 
     pub(crate) fn find_or_create(&mut self, key: &Key) -> SlotId {
-        let next = self.len();
-        *self.ids.get_or_insert_with(key, || {
+        self.find(key).unwrap_or_else(|| {
+            let next = self.len();
             if next.is_multiple_of(PAGE_SLOTS) {
                 self.pages.push(Vec::new());
             }
             let key = kept(key);
+            self.ids.insert(&key, next);
             self.pages[next / PAGE_SLOTS].push(Slot {
-                key: key.clone(),
+                key,
                 ..Slot::default()
             });
-            (key, SlotId(next))
+            SlotId(next)
         })
     }
 

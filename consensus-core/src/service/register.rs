@@ -414,7 +414,9 @@ impl RegisterService {
         value: Bytes,
         sink: &mut Sink<'_>,
     ) {
-        self.cache.learn(&instance.key, instance.version, &value);
+        // The protocol keeps the newest chosen value anyway, so share its buffer.
+        self.cache
+            .learn_with(&instance.key, instance.version, || value.clone());
         let Some((key, running)) = token.and_then(|token| self.finish(token)) else {
             return;
         };

@@ -3,7 +3,7 @@
 
 use crate::{
     contract::register::{Key, Version},
-    hashed::HashedMap,
+    hashed::KeyIndex,
     wire::kept,
 };
 use alloc::{vec, vec::Vec};
@@ -36,7 +36,7 @@ const ANCHOR: usize = 0;
 #[derive(Clone, Debug)]
 pub(super) struct Cache {
     keys_max: usize,
-    positions: HashedMap<Key, usize>,
+    positions: KeyIndex,
     entries: Vec<Entry>,
     /// A Bloom filter of the evicted keys, with one hash function. Empty until the first eviction.
     evicted: Vec<u64>,
@@ -46,7 +46,7 @@ impl Cache {
     pub(super) fn new(keys_max: usize) -> Self {
         Self {
             keys_max: keys_max.max(1),
-            positions: HashedMap::new(),
+            positions: KeyIndex::default(),
             entries: vec![Entry::default()],
             evicted: Vec::new(),
         }
@@ -56,7 +56,7 @@ impl Cache {
         match self
             .positions
             .get(key)
-            .map(|position| &self.entries[*position].newest)
+            .map(|position| &self.entries[position].newest)
         {
             Some(Some((version, value))) => Lookup::Known(*version, value),
             None if !self.may_be_evicted(key) => Lookup::New,
@@ -81,24 +81,34 @@ impl Cache {
 
     /// Records that `value` was chosen.
     pub(super) fn learn(&mut self, key: &Key, version: Version, value: &Bytes) {
-        let position = self.positions.get(key).copied();
+        self.learn_with(key, version, || kept(value));
+    }
+
+    /// Like [`learn`](Self::learn), where the caller decides whether the value needs a copy.
+    pub(super) fn learn_with(
+        &mut self,
+        key: &Key,
+        version: Version,
+        value: impl FnOnce() -> Bytes,
+    ) {
+        let position = self.positions.get(key);
         let position = position.unwrap_or_else(|| self.insert(key));
         let newest = &mut self.entries[position].newest;
         if newest.as_ref().is_none_or(|(known, _)| *known < version) {
-            *newest = Some((version, kept(value)));
+            *newest = Some((version, value()));
             self.move_to_newest(position);
         }
     }
 
     pub(super) fn forget(&mut self, key: &Key) {
         if let Some(position) = self.positions.get(key) {
-            self.entries[*position].newest = None;
+            self.entries[position].newest = None;
         }
     }
 
     /// Returns the position of an empty entry for `key`.
     fn insert(&mut self, key: &Key) -> usize {
-        let position = if self.positions.len() < self.keys_max {
+        let position = if self.positions.count() < self.keys_max {
             let position = self.entries.len();
             self.entries.push(Entry {
                 older: position,
@@ -111,8 +121,8 @@ impl Cache {
         };
         // Copy the key: a slice would keep the first value's buffer alive while the key is cached.
         let key = Key::copy_from_slice(key);
-        self.entries[position].key = key.clone();
-        self.positions.insert(key, position);
+        self.positions.insert(&key, position);
+        self.entries[position].key = key;
         position
     }
 
@@ -166,7 +176,7 @@ mod tests {
         let mut cache = Cache::new(2);
         let mut learn = |key: &Bytes, version, value: &Bytes| {
             cache.learn(key, Version(version), value);
-            cache.positions.len()
+            cache.positions.count()
         };
         learn(&arrived.slice(..8), 1, &arrived.slice(8..));
         learn(&arrived.slice(..8), 2, &arrived.slice(..100));

@@ -1,9 +1,11 @@
 //! [`HashedMap`]: a hash map for deterministic code whose keys come from clients.
 
+mod key_index;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub use key_index::KeyIndex;
 pub(crate) use table::{Keyed, Table};
 
 use crate::digest;
