@@ -171,6 +171,10 @@ mod util;
 pub mod wire;
 
 // 2. Node runtime and storage.
+// Declared here because `platform` is hidden, which would hide these types from the API check.
+#[cfg(feature = "wal")]
+#[path = "platform/file_system.rs"]
+mod file_system;
 #[cfg(any(feature = "wal", feature = "runtime"))]
 #[doc(hidden)]
 pub mod platform;

@@ -324,6 +324,13 @@ pub struct Listening {
     lines: Lines<BufReader<ChildStdout>>,
 }
 
+// The implementation itself is part of the released API.
+impl Drop for Listening {
+    fn drop(&mut self) {
+        drop(self.child.take());
+    }
+}
+
 impl Listening {
     /// Waits for the next line. Returns `None` at the end of the output.
     ///

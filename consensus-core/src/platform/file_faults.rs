@@ -1,6 +1,6 @@
 //! Fault injection above the real file system.
 
-use super::file_system::{FileSystem, LogFile, RealFileSystem};
+use crate::file_system::{FileSystem, LogFile, RealFileSystem};
 use std::{
     boxed::Box,
     io,

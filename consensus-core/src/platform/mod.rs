@@ -6,17 +6,15 @@
 
 #[cfg(feature = "wal")]
 mod file_faults;
-#[cfg(feature = "wal")]
-pub(crate) mod file_system;
 mod planted;
 
 #[cfg(feature = "wal")]
 pub use file_faults::{FileFaults, FileOperation};
 pub use planted::NodeBug;
 
-use core::any::Any;
 #[cfg(feature = "wal")]
-use file_system::{FileSystem, RealFileSystem};
+use crate::file_system::{FileSystem, RealFileSystem};
+use core::any::Any;
 use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},

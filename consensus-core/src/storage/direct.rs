@@ -4,7 +4,7 @@
 //! data, and allocating and writing back the pages takes more than half of the CPU time of a large
 //! write. The disk gets the same blocks either way, and the file still has to be synced.
 
-use crate::platform::file_system::{BLOCK, LogFile, write_all};
+use crate::file_system::{BLOCK, LogFile, write_all};
 use std::{boxed::Box, io, vec::Vec};
 
 const BLOCK_BYTES: usize = BLOCK as usize;

@@ -2,7 +2,7 @@
 //! the directory. After a crash the file has either its old or its new content.
 
 use super::files::Files;
-use crate::platform::file_system::{FileSystem, LogFile, RealFile, RealFileSystem, write_all};
+use crate::file_system::{FileSystem, LogFile, RealFile, RealFileSystem, write_all};
 use std::{
     fs::File,
     io::{self, ErrorKind},

@@ -14,7 +14,7 @@ use super::error::{SnapshotError, io_error};
 use crate::{
     ClusterId, Decoder, Field,
     contract::replicated_log::{Manifest, SnapshotId},
-    platform::file_system::{BLOCK, LogFile, write_all},
+    file_system::{BLOCK, LogFile, write_all},
     storage::direct::Appender,
     wire,
 };

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     contract::replicated_log::Manifest,
-    platform::file_system::{LogFile, write_all},
+    file_system::{LogFile, write_all},
 };
 use std::{boxed::Box, path::PathBuf};
 

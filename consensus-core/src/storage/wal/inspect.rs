@@ -7,7 +7,7 @@ use super::{
     recover::{ScannedSegment, TornTail, identity, names, numbers, recover},
     scan::scan,
 };
-use crate::platform::file_system::{FileSystem, RealFileSystem};
+use crate::file_system::{FileSystem, RealFileSystem};
 use crate::{Boot, ClusterId, DiskId, GroupId, Lsn, NodeId, storage::files::Files};
 use std::{
     borrow::ToOwned,

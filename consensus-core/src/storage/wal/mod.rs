@@ -118,7 +118,7 @@ mod segment;
 mod writer;
 
 #[doc(inline)]
-pub use crate::platform::file_system::{FileSystem, LogFile, RealFileSystem};
+pub use crate::file_system::{FileSystem, LogFile, RealFileSystem};
 pub use error::{Damage, FormatError, OpenError};
 pub use inspect::{FlawReport, Inspection, Range, SegmentReport, inspect, inspect_on, whose};
 pub use open::{LOST_AND_FOUND, Opened, Report, format, format_on};

@@ -15,7 +15,7 @@ use super::{
     segment::{LogDir, SLACK, WriteFailure, classify_error},
     writer::{State, Writer},
 };
-use crate::platform::file_system::{FileSystem, LogFile, used, write_all};
+use crate::file_system::{FileSystem, LogFile, used, write_all};
 use crate::storage::replace::Step;
 use crate::{
     Boot, DiskId, GroupId, Lsn, platform,

@@ -5,7 +5,7 @@ use super::{
     layout::{Frame, segment_name},
     recover::{identity, names, recover},
 };
-use crate::platform::file_system::{FileSystem, RealFileSystem};
+use crate::file_system::{FileSystem, RealFileSystem};
 use crate::{GroupId, Lsn, storage::files::Files};
 use std::{
     path::{Path, PathBuf},

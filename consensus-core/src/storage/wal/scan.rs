@@ -2,7 +2,7 @@
 //! end, and whether any intact group follows a bad one.
 
 use super::layout::{Flaw, Frame, GroupHeader, SECTOR, SegmentHeader, align};
-use crate::platform::file_system::used;
+use crate::file_system::used;
 use crate::{GroupId, Lsn};
 use std::vec::Vec;
 

@@ -4,8 +4,8 @@
 use super::layout::{
     EncodedGroup, IDENTITY, IDENTITY_NEW, RESERVE, SEGMENT_NEW, SegmentHeader, Stored, segment_name,
 };
+use crate::file_system::{BLOCK, FileSystem, LogFile, is_full, write_all};
 use crate::platform::NodeBug;
-use crate::platform::file_system::{BLOCK, FileSystem, LogFile, is_full, write_all};
 use crate::storage::{
     DiskFailure, direct::Appender, files::Files, replace::Step, unlinked::Unlinked,
 };
