@@ -51,7 +51,11 @@ impl Library {
     pub(crate) fn lines(&self, names: &Names) -> BTreeSet<String> {
         let mut lines = BTreeSet::new();
         for (public, item) in self.items() {
-            lines.insert(names.normalize(&public.to_string()));
+            let line = names.normalize(&public.to_string());
+            lines.insert(match &item.inner {
+                ItemEnum::Impl(block) if block.is_synthetic => sort_bounds(&line),
+                _ => line,
+            });
             let path = declared_path(public);
             let name = names.normalize(&path);
             if is_type(item) && name != path {
@@ -141,6 +145,15 @@ impl Library {
             _ => None,
         }
     }
+}
+
+/// The compiler lists the bounds of an automatic trait in the order of the private fields.
+fn sort_bounds(line: &str) -> String {
+    let Some((head, bounds)) = line.split_once(" where ") else {
+        return line.to_owned();
+    };
+    let bounds = Vec::from_iter(BTreeSet::from_iter(bounds.split(", ")));
+    format!("{head} where {}", bounds.join(", "))
 }
 
 fn is_type(item: &Item) -> bool {
