@@ -77,7 +77,7 @@ pub(super) const QUESTIONS: [Question; 7] = [
                making progress? Paxos proposers take turns and aborted transactions back off, \
                unless the option backoff says otherwise.",
         variants: CONTENDERS,
-        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8",
+        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,4,8",
         warmup_s: 0.5,
         duration_s: 2.0,
         repeat: 1,
