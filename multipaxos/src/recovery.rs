@@ -74,7 +74,10 @@ impl Recovery {
                 // Only an acceptance proves that this disk used the ballot. A promise may come from
                 // the cluster whose backup bootstrapped this one.
                 let own_boot = (ballot.node == self.config.node).then_some(ballot.boot);
-                RecoverError::check_boot(self.boot, lsn, own_boot)?;
+                // A host restarts a group under its current boot number. That is safe here: a leader
+                // proposes only once its own promise is durable, and the next ballot exceeds that promise.
+                let other_boot = own_boot.filter(|boot| *boot != self.boot);
+                RecoverError::check_boot(self.boot, lsn, other_boot)?;
                 self.promise(lsn, ballot)?;
                 self.forget_from(run.first());
                 self.put(ballot, &run, lsn);

@@ -28,7 +28,13 @@ fn check<P: Algorithm>(options: &P::Options, requests: &[P::Request]) {
         stepper.settle(&mut protocol, Time::ZERO, [input], &mut Discard, write);
     }
     let recovers = |boot| P::recover(config.clone(), Boot(boot), records.clone()).is_ok();
-    assert_eq!([1, 2, 3].map(recovers), [false, false, true], "{records:?}");
+    // A host restarts a replicated log without a new boot number.
+    let is_log = P::CONTRACT == consensus_core::Contract::ReplicatedLog;
+    assert_eq!(
+        [1, 2, 3].map(recovers),
+        [false, is_log, true],
+        "{records:?}"
+    );
 }
 
 #[test]
