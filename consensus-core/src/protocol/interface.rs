@@ -209,8 +209,7 @@ impl RecoverError {
         if recorded < Some(boot) {
             return Ok(());
         }
-        let reason =
-            "it shows that the boot number was already used; store a higher one before every start";
+        let reason = "it shows that the boot number was already used; restart the whole node, with a higher one";
         Err(Self { lsn, reason })
     }
 }
