@@ -68,7 +68,7 @@ macro_rules! bugs {
 
         fn set(options: &mut Self::Options, name: &str, value: &str) -> Result<(), String> {
             match name {
-                "planted" => Self::plant(options, value),
+                "planted" => <Self as Shown>::plant(options, value),
                 _ => options.set(name, value),
             }
         }
