@@ -214,6 +214,23 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
+    /// Replaces every initial member by a new node. Random procedures almost never get this far.
+    pub(super) async fn replace_initial_members(&mut self) -> Result<(), Violation> {
+        let cluster = self.cluster;
+        for &node in &cluster.initial_members {
+            if !cluster.members().contains(&node) {
+                continue;
+            }
+            while cluster.members().len() <= 3 {
+                self.cause(FaultKind::Add).await?;
+            }
+            let fault = Fault::Remove(Target::Node(node));
+            cluster.world.record_fault(&fault);
+            self.remove(node).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn wipe(&self, node: NodeId) -> Result<(), Violation> {
         let cluster = self.cluster;
         cluster.world.crash(cluster.config(node).machine).await;

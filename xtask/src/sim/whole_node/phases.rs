@@ -92,6 +92,10 @@ pub(super) async fn run(
         .into_iter()
         .filter(|kind| settings.allows(*kind));
     let maintenance: Vec<_> = maintenance.collect();
+    let may_replace = settings.allows(FaultKind::Add) && settings.allows(FaultKind::Remove);
+    if is_log && may_replace && cluster.may_change() && cluster.one_in(4) {
+        operator.replace_initial_members().await?;
+    }
     for _ in 0..CALM_PHASES_MAX {
         cluster.reach("calm phase");
         let users = clients::run(cluster, history, DEEP_OPERATIONS, CALM_PHASE);
