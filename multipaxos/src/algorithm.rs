@@ -97,6 +97,18 @@ impl Algorithm for MultiPaxos {
         Config::joining(node, membership, options.clone()).map_err(|error| error.to_string())
     }
 
+    fn ignored_options(options: &Options, is_nested: bool) -> Vec<String> {
+        let unset = [Options::default().unchosen_bytes_max, usize::MAX];
+        let has_limit = !unset.contains(&options.unchosen_bytes_max);
+        let fields = [
+            ("unchosen_bytes_max", has_limit),
+            ("snapshot_bytes", options.snapshot_bytes > 0),
+            ("unrest", options.unrest.every > 0),
+        ];
+        let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
+        ignored.map(|(name, _)| String::from(*name)).collect()
+    }
+
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
         crate::named_options::all()
     }

@@ -155,6 +155,16 @@ impl Algorithm for Raft {
         Ok(config)
     }
 
+    fn ignored_options(options: &Options, is_nested: bool) -> Vec<String> {
+        let fields = [
+            ("reads_anywhere", options.reads_anywhere),
+            ("snapshot_bytes", options.snapshot_bytes > 0),
+            ("unrest", options.unrest.every > 0),
+        ];
+        let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
+        ignored.map(|(name, _)| String::from(*name)).collect()
+    }
+
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
         crate::named_options::all()
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use consensus_core::{
     Algorithm, Boot, Contract, Dependency, Effects, Lsn, Members, NodeId, Timeouts,
     contract::atomic_commit::{Request, Unresolved},
+    replicated::HOSTED,
     service::{atomic_commit::CommitService, locks::LockPolicy},
     sharded::CommitAlgorithm,
 };
@@ -25,6 +26,18 @@ impl Algorithm for TwoPhase {
 
     fn config(options: &Options, members: &Members, node: NodeId) -> Result<Config, String> {
         Config::new(node, members.clone(), options.clone()).map_err(|error| error.to_string())
+    }
+
+    fn ignored_options(options: &Options, is_nested: bool) -> Vec<String> {
+        let defaults = Options::default();
+        // Shards and a replicated coordinator set the last two values themselves.
+        let unset = [defaults.coordinator, None, Some(HOSTED)];
+        let fields = [
+            ("coordinator", !unset.contains(&options.coordinator)),
+            ("service", options.service != defaults.service),
+        ];
+        let ignored = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
+        ignored.map(|(name, _)| String::from(*name)).collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {

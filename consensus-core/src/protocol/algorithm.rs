@@ -75,6 +75,16 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         config
     }
 
+    /// The names of the options that are set but have no effect, which a starting node logs.
+    /// `is_nested` means that the protocol is part of a replicated or sharded one, which places the
+    /// coordinator, is [never busy](Self::never_busy) and brings its own service.
+    #[doc(hidden)]
+    #[must_use]
+    fn ignored_options(options: &Self::Options, is_nested: bool) -> Vec<String> {
+        let _ = (options, is_nested);
+        Vec::new()
+    }
+
     /// Creates the service for one incarnation of a node.
     fn service(
         options: &Self::Options,

@@ -28,6 +28,16 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         Config::new(options, members, node)
     }
 
+    fn ignored_options(options: &Options<H>, _: bool) -> Vec<String> {
+        let group = H::Group::ignored_options(&options.group, true);
+        let mut outer = H::Outer::ignored_options(&options.outer, true);
+        // The machine's service is built from the outer protocol's options.
+        outer.retain(|name| name != "service");
+        let group = group.iter().map(|name| format!("group.{name}"));
+        let outer = outer.iter().map(|name| format!("outer.{name}"));
+        group.chain(outer).collect()
+    }
+
     fn service(options: &Options<H>, members: &Members, node: NodeId, boot: Boot) -> H::Service {
         H::service(&H::outer(&options.outer), members, node, boot)
     }

@@ -11,7 +11,9 @@ use core::fmt;
 
 /// Cluster-wide options.
 pub struct Options<H: Hosting> {
-    /// The group's options.
+    /// The group's options. Those of its service, such as `snapshot_bytes`, and its
+    /// limit on uncommitted bytes have no effect; a node logs a warning if they are set.
+    /// [`compact_every`](Self::compact_every) sets the snapshot interval.
     pub group: <H::Group as Algorithm>::Options,
     /// The outer protocol's options. They do not select the coordinator, which is always
     /// [`HOSTED`].

@@ -190,6 +190,12 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     }
     let config = A::config(&parts.protocol, &parts.members, node)
         .map_err(|reason| NodeError::Config { node, reason })?;
+    for option in A::ignored_options(&parts.protocol, false) {
+        tracing::warn!(
+            "the option `{option}` has no effect with shards or a replicated coordinator: leave it \
+             at its default"
+        );
+    }
     let entries = EntryReader::new(&*parts.disk);
     let recovered = GroupRecords::from(parts.recovered);
     let records = context.records.unwrap_or(&recovered);

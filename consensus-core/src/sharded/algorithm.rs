@@ -37,6 +37,14 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         Config::new(options, members, node)
     }
 
+    fn ignored_options(options: &Options<G, C>, _: bool) -> Vec<String> {
+        let group = G::ignored_options(&options.group, true);
+        let commit = C::ignored_options(&options.commit, true);
+        let group = group.iter().map(|name| format!("group.{name}"));
+        let commit = commit.iter().map(|name| format!("commit.{name}"));
+        group.chain(commit).collect()
+    }
+
     fn supersedes(newer: &Self::Message, delayed: &Self::Message) -> bool {
         match (newer, delayed) {
             (

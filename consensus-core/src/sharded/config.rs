@@ -21,9 +21,12 @@ pub struct Options<G: LogAlgorithm, C: CommitAlgorithm> {
     /// The number of replicas per shard; at least 1. Shard 1 is on the first machines, shard 2
     /// starts at the second machine, and so on. Default: `None`, which means all machines.
     pub replicas: Option<usize>,
-    /// The options of every group.
+    /// The options of every group. Those of its service, such as `snapshot_bytes`, and its
+    /// limit on uncommitted bytes have no effect; a node logs a warning if they are set.
+    /// [`compact_every`](Self::compact_every) sets the snapshot interval.
     pub group: G::Options,
     /// The options of the commit protocol. Regardless of them, every shard can coordinate.
+    /// [`store`](Self::store) takes the place of the limits of the protocol's service.
     pub commit: C::Options,
     /// Limits of the store.
     pub store: Limits,

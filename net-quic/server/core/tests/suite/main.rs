@@ -6,6 +6,7 @@ mod apply;
 mod failover;
 mod founding;
 mod members;
+mod nested_options;
 mod quiescent_shards;
 mod ready;
 mod real_nodes;
