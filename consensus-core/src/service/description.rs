@@ -16,6 +16,8 @@ pub enum ServiceLimits {
     Register(super::register::Limits),
     /// Of atomic commit.
     Commit(super::atomic_commit::Limits),
+    /// Of the sharded store.
+    Store(crate::sharded::store::Limits),
 }
 
 /// Identity functions, which show to generic code that the requests and events of `P` are those of

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Boot, DiskId, NodeId, Protocol, Time,
     apps::locks::LockPolicy,
-    service::{Answer, Call, CallId, Compaction, Manage, Outbox, Refusal, Service},
+    service::{Answer, Call, CallId, Compaction, Manage, Outbox, Refusal, Service, ServiceLimits},
     sharded::{Event, Request, placement::Placement},
     sorted::SortedMap,
 };
@@ -125,6 +125,14 @@ fn split<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> Out<'_> {
 impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService {
     fn application_name(&self) -> &'static str {
         crate::service::BUILT_IN_APPLICATION
+    }
+
+    fn configured_limits(&self) -> Option<ServiceLimits> {
+        Some(ServiceLimits::Store(Limits {
+            // A node lowers this limit to fit its transport, which must not count as a set option.
+            read_bytes_max: Limits::default().read_bytes_max,
+            ..self.limits
+        }))
     }
 
     fn joined_with(&mut self, disk: DiskId) {

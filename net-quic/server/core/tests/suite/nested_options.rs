@@ -1,6 +1,6 @@
 //! Options that have no effect with shards or a replicated coordinator are reported.
 
-use consensus_core::{Algorithm, NodeId};
+use consensus_core::{Algorithm, Boot, Members, NodeId, service::Service};
 use consensus_node_core::replicated::{OverMultiPaxos, OverShards};
 
 #[test]
@@ -45,4 +45,19 @@ fn a_replicated_coordinator_names_its_ignored_options() {
         "outer.coordinator",
     ];
     assert_eq!(OverMultiPaxos::ignored_options(&options, false), expected);
+}
+
+/// A node with another service warns if these limits differ from those of the default options.
+#[test]
+fn the_store_reports_the_limits_that_were_set() {
+    let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
+    let limits = |options: &<OverShards as Algorithm>::Options| {
+        let service = OverShards::service(options, &members, NodeId(1), Boot(1));
+        Service::<OverShards>::configured_limits(&service)
+    };
+    let defaults = <OverShards as Algorithm>::Options::default();
+    let mut options = OverShards::within(defaults.clone(), 1 << 20);
+    assert_eq!(limits(&options), limits(&defaults));
+    options.store.calls_max = 1;
+    assert_ne!(limits(&options), limits(&defaults));
 }
