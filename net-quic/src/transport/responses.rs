@@ -131,6 +131,10 @@ impl ResponseQueue {
             self.bytes.clear();
             self.bytes.shrink_to(WAITING_MAX);
             self.written = 0;
+        } else if self.written >= WAITING_MAX.max(self.bytes.len() / 2) {
+            // The buffer of a busy client that reads slowly may never drain completely.
+            self.bytes.drain(..self.written);
+            self.written = 0;
         }
         if self.bytes.len() - self.written >= PART_BYTES {
             return;
@@ -171,7 +175,8 @@ impl Parts {
         bytes: &[u8],
     ) -> Result<Option<ClientResponse>, consensus_core::DecodeError> {
         let assembled = self.0.entry(id).or_default();
-        if (assembled.len() + bytes.len()) as u64 + remaining > RESPONSE_BYTES_MAX as u64 {
+        let received = (assembled.len() + bytes.len()) as u64;
+        if received.saturating_add(remaining) > RESPONSE_BYTES_MAX as u64 {
             let description = "a response in parts";
             return Err(consensus_core::DecodeError::OutOfRange { what: description });
         }
@@ -263,6 +268,23 @@ mod tests {
             panic!("it was sent");
         };
         assert!(size > limit && limit == 2 * FRAME as u64);
+    }
+
+    #[test]
+    fn a_queue_that_never_drains_frees_its_written_bytes() {
+        let mut queue = ResponseQueue::new(FRAME, true);
+        for id in 0..1000 {
+            queue.written = queue.bytes.len();
+            queue.add(&done(id, 10_000));
+            queue.refill();
+            assert!(queue.bytes.len() < 2 * WAITING_MAX);
+        }
+        assert_eq!(drain_responses(&mut queue, FRAME), [done(999, 10_000)]);
+    }
+
+    #[test]
+    fn a_part_whose_total_length_overflows_is_rejected() {
+        assert!(Parts::default().add(1, u64::MAX, b"part").is_err());
     }
 
     #[test]
