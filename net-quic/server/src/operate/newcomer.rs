@@ -304,6 +304,9 @@ fn configuration(
     if config.groups > 1 {
         let _ = writeln!(text, "groups = {}", config.groups);
     }
+    if !config.preferred_leaders.is_empty() {
+        let _ = writeln!(text, "preferred_leaders = {:?}", config.preferred_leaders);
+    }
     // With other values, the new node and its peers might ignore each other.
     if let Some(timeout) = config.election_timeout {
         let _ = writeln!(text, "election_timeout = \"{}\"", String::from(timeout));
@@ -351,6 +354,16 @@ mod tests {
                       [[peer]]\nnode = 1\naddress = \"10.0.0.1:1\"\n[[peer]]\nnode = 3\naddress = \"10.0.0.3:2\"\n\
                       [[peer]]\nnode = 2\naddress = \"10.0.0.2:1\"\n";
         toml::from_str(config).expect("it is good")
+    }
+
+    #[test]
+    fn a_new_node_prefers_the_same_leaders() {
+        let mut config = config();
+        config.preferred_leaders = vec![3, 1];
+        let host = "127.0.0.1:4".parse().expect("an address");
+        let text = configuration(NodeId(4), DiskId(7), &config, Path::new("."), &host);
+        let written: Config = toml::from_str(&text).expect("a valid node file");
+        assert_eq!(written.preferred_leaders, [3, 1]);
     }
 
     /// Two commands may pick the same ID, and an operator may have symlinked the directory to a
