@@ -80,6 +80,12 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
         )));
     }
     log::start();
+    if config.snapshot_bytes != config::snapshot_bytes()
+        && config.supervisor.is_none()
+        && !holds_groups::<R>(&config.algorithm)
+    {
+        tracing::warn!("{UNUSED_SNAPSHOT_BYTES}");
+    }
     accept_addresses::<R>(&flags.config, &config)?;
     let mut reloads = Reloads {
         requests,
@@ -219,6 +225,10 @@ fn no_coordinator(config: &Config) -> String {
     let name = &config.algorithm;
     format!("{name} has no coordinator that could be {coordinator_name} here")
 }
+
+/// Only a warning, because earlier releases started with such a file.
+const UNUSED_SNAPSHOT_BYTES: &str =
+    "snapshot_bytes has no effect, because it is for raft and multipaxos: remove the setting";
 
 /// A visitor that does nothing, to test whether [`visit`] succeeds.
 struct NoopVisitor;

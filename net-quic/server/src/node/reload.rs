@@ -118,7 +118,11 @@ fn apply<R: Registry, A: Runnable>(
             replica.set_snapshot_bytes(durability.snapshot_bytes(bytes));
         }
         config.snapshot_bytes = new.snapshot_bytes;
-        tracing::warn!("snapshot_bytes = {bytes} is in force");
+        if super::holds_groups::<R>(&config.algorithm) {
+            tracing::warn!("snapshot_bytes = {bytes} is in force");
+        } else if new.snapshot_bytes != super::config::snapshot_bytes() {
+            tracing::warn!("{}", super::UNUSED_SNAPSHOT_BYTES);
+        }
     }
     if new.log_memory != config.log_memory {
         config.log_memory = new.log_memory;
