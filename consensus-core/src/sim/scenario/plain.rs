@@ -13,6 +13,7 @@ pub fn plain(text: &str) -> String {
         let round = parts.next()?;
         let node = parts.next()?.strip_prefix("node: ")?;
         match parts.next()?.strip_prefix("boot: ")? {
+            "0" | "1" if (round, node) == ("0", "0") => Some(String::from("none")),
             "0" | "1" => Some(alloc::format!("{round}.{node}")),
             boot => Some(alloc::format!("{round}.{node}.{boot}")),
         }
@@ -34,7 +35,7 @@ pub fn plain(text: &str) -> String {
         let (boot, sequence) = rest.split_once(", sequence: ")?;
         Some(alloc::format!("{coordinator}:{boot}:{sequence}"))
     });
-    let text = text.replace("Some(", "(").replace("0.0", "none");
+    let text = text.replace("Some(", "(");
     text.replace(" { ", " ").replace(" }", "")
 }
 
@@ -102,6 +103,12 @@ mod tests {
     use super::*;
     use crate::{Ballot, Boot, NodeId, contract::register::*};
     use alloc::format;
+
+    #[test]
+    fn only_the_lowest_ballot_becomes_none() {
+        let text = r#"Ballot { round: 0, node: NodeId(0), boot: Boot(0) }, b"10.0""#;
+        assert_eq!(plain(text), r#"none, "10.0""#);
+    }
 
     #[test]
     fn wrappers_are_removed() {
