@@ -177,7 +177,7 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     let mut participant = Participant::start_with(rare_sweeps).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    assert_ne!(participant.redo, "row", "there is a table");
+    assert!(!participant.redo.starts_with(b"row"), "there is a table");
     participant.end(commit(1)).await;
     server.kill();
     std::fs::write(server.socket().join("data/standby.signal"), "").unwrap();

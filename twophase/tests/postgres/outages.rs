@@ -234,7 +234,10 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     let mut participant = Participant::start(config.clone()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    assert_ne!(participant.redo, "row", "there is a table already");
+    assert!(
+        !participant.redo.starts_with(b"row"),
+        "there is a table already"
+    );
     participant.end(commit(1)).await;
     let state = participant.resource.checkpoint();
     // The outcome of this transaction arrives later.

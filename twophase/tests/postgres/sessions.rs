@@ -137,7 +137,7 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
         let vote = participant.prepare(sequence, &work).await;
         assert_eq!(vote, YES);
         // This role may not make a table: the proof goes with the vote.
-        assert_ne!(participant.redo, "row");
+        assert!(!participant.redo.starts_with(b"row"));
         participant.end(commit(sequence)).await;
     }
     let users = server.query("SELECT who FROM t ORDER BY id").await;
