@@ -157,7 +157,7 @@ impl Raft {
             self.verified = Index::ZERO;
             self.leader_commit = Index::ZERO;
             self.must_acknowledge = false;
-            // Keep `heard`: this node responded to the previous leader in this batch, which may
+            // Keep `heard_from_leader`: this node responded to the previous leader in this batch, which may
             // count it toward a lease.
         }
         if planted!(self.config, TermAndVoteApart) && term > self.term {

@@ -54,7 +54,7 @@ impl Chance {
         self.below(1_000_000) < u64::from(rate.0)
     }
 
-    /// Returns true with probability `times / of`.
+    /// Returns true with probability `times / denominator`.
     #[inline]
     pub fn one_in(&mut self, times: u64, denominator: u64) -> bool {
         self.below(denominator) < times

@@ -113,7 +113,7 @@ impl HostNames {
         all
     }
 
-    /// Like `known`, but first resolves every name again.
+    /// Like `cached_addresses`, but first resolves every name again.
     pub(crate) async fn resolve(self: &Arc<Self>, hosts: &[HostAddress]) -> Vec<SocketAddr> {
         let look_ups: Vec<_> = hosts
             .iter()

@@ -143,7 +143,7 @@ impl<'a> Writer<'a> {
 
     /// Encodes the trailer's body: the manifest and the frame count. Readers ignore the manifest's
     /// size and use the file's length, so the size can be set to a longer varint to avoid a length
-    /// in `taken`.
+    /// in `avoided_lengths`.
     fn end(&self, manifest: &Manifest, frames: u64) -> Vec<u8> {
         let before = self.offset + self.buffer.len() as u64 + END_HEAD;
         let encode_with_size = |size| {

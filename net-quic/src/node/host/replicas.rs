@@ -144,7 +144,8 @@ impl Host {
     /// [`ClusterDir::start`](crate::ClusterDir::start).
     ///
     /// # Errors
-    /// [`StartError`].
+    /// [`StartError`]. Paxos, 2PC and 3PC need a new incarnation for each start, so restarting one
+    /// of them takes a restart of the host.
     ///
     /// # Panics
     /// Outside a tokio runtime.
