@@ -13,7 +13,6 @@ pub fn plain(text: &str) -> String {
         let round = parts.next()?;
         let node = parts.next()?.strip_prefix("node: ")?;
         match parts.next()?.strip_prefix("boot: ")? {
-            "0" | "1" if (round, node) == ("0", "0") => Some(String::from("none")),
             "0" | "1" => Some(alloc::format!("{round}.{node}")),
             boot => Some(alloc::format!("{round}.{node}.{boot}")),
         }
@@ -35,8 +34,23 @@ pub fn plain(text: &str) -> String {
         let (boot, sequence) = rest.split_once(", sequence: ")?;
         Some(alloc::format!("{coordinator}:{boot}:{sequence}"))
     });
-    let text = text.replace("Some(", "(");
+    let text = name_lowest_ballots(&text.replace("Some(", "("));
     text.replace(" { ", " ").replace(" }", "")
+}
+
+/// Replaces the lowest ballot or epoch, `0.0`, by `none`. Quoted values stay as they are.
+fn name_lowest_ballots(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut is_quoted = false;
+    for part in text.split_inclusive('"') {
+        match is_quoted {
+            true => out.push_str(part),
+            false => out.push_str(&part.replace("0.0", "none")),
+        }
+        let backslashes = part.bytes().rev().skip(1).take_while(|byte| *byte == b'\\');
+        is_quoted ^= backslashes.count().is_multiple_of(2);
+    }
+    out
 }
 
 /// Replaces newtypes and byte strings by their content.
