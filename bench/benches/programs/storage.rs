@@ -54,7 +54,7 @@ fn directory(name: &str) -> PathBuf {
     path
 }
 
-/// A disk, and the directory of its log.
+/// A disk, and the progress of its writes.
 struct Log<D> {
     disk: D,
     durable_lsns: Receiver<Lsn>,

@@ -157,7 +157,7 @@ impl<C: Caller> Load<C> {
             let serve = shards
                 .iter()
                 .all(|shard| shard.has_responded_since(attempted_at));
-            let is_locked = serve && mem::replace(&mut failed, serve);
+            let is_locked = mem::replace(&mut failed, serve) && serve;
             shards.retain(|shard| !shard.has_responded_since(started_at));
             if is_locked || now >= started_at + reading.timeout {
                 for shard in shards {

@@ -99,9 +99,9 @@ struct Service {
     last_failed_start: Option<Duration>,
     /// The latest time at which a client gave up an operation.
     given_up: Option<Duration>,
-    /// Until when measured clients kept waiting after `back`.
+    /// Until when measured clients kept waiting after `recovered_at`.
     clients_waited: Option<Duration>,
-    /// Whether a measured client has completed an operation since `back`.
+    /// Whether a measured client has completed an operation since `recovered_at`.
     clients_resumed: bool,
 }
 
